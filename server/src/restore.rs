@@ -214,6 +214,9 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     // The bootstrap applies the setting too, and the advice below must not lower it.
     plan.token_floor = plan.token_floor.max(token_base(wall_ms, config.cluster.token_floor));
     print!("{}", report(&old, &plan, config));
+    if wait_ms > 0 && request.longest_ttl.is_none() {
+        print!("{}", advice(&old));
+    }
     match (old.policy.as_ref().map(|policy| policy.edition), policy) {
         _ if is_kept_newer => println!(
             "the later edition {} of the access policy is taken from keep-dir",
@@ -231,9 +234,6 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
              policy, apply it again, or the credentials that it revoked will work"
         ),
         (None, _) => {}
-    }
-    if wait_ms > 0 && request.longest_ttl.is_none() {
-        print!("{}", advice(&old));
     }
     if config.process.keep_dir.is_none() {
         println!(

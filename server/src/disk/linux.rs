@@ -56,6 +56,11 @@ impl LinuxDisk {
     /// this process open a directory again: the first disk's thread may still be at work in it.
     pub fn open(dir: &Path) -> io::Result<Self> {
         delete_drafts(dir)?;
+        Self::open_to_read(dir)
+    }
+
+    /// The same, but leaves the drafts. The caller must not write.
+    pub fn open_to_read(dir: &Path) -> io::Result<Self> {
         let inner = Inner {
             dir: dir.into(),
             helper: Helper::start("disk"),

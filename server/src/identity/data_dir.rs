@@ -48,8 +48,8 @@ pub use self::error::DataDirError;
 pub use self::files::is_own_entry;
 use self::files::{
     BIRTH, CONSENT, DISCARDED, OWNER, PID, REMOVED, RESTORE, ROLLED_BACK, SUPERSEDED, check_owner,
-    claim, finish_discarding, load_owner, load_promise, lock, lock_keep_dir, make, raise_boot,
-    random, refuse_if_used,
+    claim, finish_discarding, load_owner, load_promise, lock, lock_keep_dir, lock_without_writing,
+    make, raise_boot, random, refuse_if_used,
 };
 use super::birth::Promise;
 use super::file::{self, FileError, FileKind};
@@ -120,13 +120,10 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Locks the directory and reads its identity; changes nothing in it except the pid file.
+    /// Locks the directory and reads its identity; changes nothing in it.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let none = || DataDirError::NeverUsed { path: path.to_owned() };
-        if !path.join(OWNER).exists() {
-            return Err(none());
-        }
-        let lock = lock(path)?;
+        let lock = lock_without_writing(path)?;
         let owner = load_owner(path)?.ok_or_else(none)?;
         let promise = load_promise(path)?.ok_or_else(none)?;
         Ok(Self { path: path.to_owned(), owner, promise, _lock: lock })

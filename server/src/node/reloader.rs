@@ -216,7 +216,8 @@ impl Reloader {
         let is_ignored = settings::ignores_permissions(&self.config, &self.access, &self.enforcer);
         let mut unapplied = self.unapplied.clone();
         unapplied.extend(self.tls_problem.clone());
-        unapplied.extend(is_ignored.then(|| PERMISSIONS_IGNORED.to_owned()));
+        let ignored = || format!("{PERMISSIONS_IGNORED}, until you run `leaseholdd tenant apply`");
+        unapplied.extend(is_ignored.then(ignored));
         self.metrics.health().set_settings(ActiveSettings { shared, unapplied });
         is_ignored
     }

@@ -13,7 +13,7 @@ use leasehold_core::backup::{Contents, Inspector};
 use leasehold_core::snapshot::Encoder;
 use leasehold_protocol::backup::BackupWriter;
 
-use super::{RestoreError, loud, read_backup, survivor};
+use super::{RestoreError, read_backup, survivor};
 
 /// The name that stands for standard output.
 const STANDARD_OUTPUT: &str = "-";
@@ -41,13 +41,13 @@ impl Salvage {
             create(&self.to, &bytes).map_err(unwritten)?;
             read_backup(&self.to)?;
         }
-        eprint!("{}{}", loud(&self.from), summary(&contents));
+        eprint!("{}", summary(&contents));
         Ok(())
     }
 }
 
 fn backup_of(dir: &Path) -> Result<Vec<u8>, RestoreError> {
-    let encode = |state: &State| (state.about(), Vec::from_iter(Encoder::redacted(state)));
+    let encode = |state: &State| (state.about(), Encoder::redacted(state).collect::<Vec<_>>());
     let (header, shards) = survivor::read_shards(dir, encode)?;
     let (mut writer, mut bytes) = BackupWriter::new(&header);
     for (about, pieces) in shards {
@@ -88,6 +88,6 @@ fn summary(contents: &Contents) -> String {
     let (cluster, shards) = (contents.header.cluster, contents.header.shards);
     format!(
         "salvaged {shards} shard(s) of cluster {cluster}, with {policy}\n\
-         next: restore this backup: docs/operate/restore.md\n"
+         next: if the other nodes' data can never come back, restore this backup: docs/operate/restore.md\n"
     )
 }

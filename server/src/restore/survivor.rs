@@ -81,7 +81,7 @@ async fn read_core<T>(
 ) -> Result<Vec<(ShardId, T)>, (String, String)> {
     let Input { dir, identity, shards } = input;
     let of_core = |error: &dyn ToString| (format!("of core {}", identity.core), error.to_string());
-    let disk = LinuxDisk::open(&dir).map_err(|error| of_core(&error))?;
+    let disk = LinuxDisk::open_to_read(&dir).map_err(|error| of_core(&error))?;
     let inspected = Wal::<Production>::inspect(&identity, &disk).await;
     let mut logs = inspected.map_err(|error| of_core(&error))?;
     let mut found = Vec::new();

@@ -40,16 +40,19 @@ pub(super) fn make(dir: &Path) -> Result<(), FileError> {
 }
 
 pub(super) fn lock(path: &Path) -> Result<File, DataDirError> {
+    let dir = lock_without_writing(path)?;
+    let (pid_path, pid) = (path.join(PID), format!("{}\n", std::process::id()));
+    fs::write(&pid_path, pid).map_err(FileError::io(&pid_path))?;
+    Ok(dir)
+}
+
+/// Works on a disk that is full or read-only.
+pub(super) fn lock_without_writing(path: &Path) -> Result<File, DataDirError> {
     let dir = File::open(path).map_err(FileError::io(path))?;
-    let pid_path = path.join(PID);
     match rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => {
-            let pid = format!("{}\n", std::process::id());
-            fs::write(&pid_path, pid).map_err(FileError::io(&pid_path))?;
-            Ok(dir)
-        }
+        Ok(()) => Ok(dir),
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            let text = fs::read_to_string(&pid_path).unwrap_or_default();
+            let text = fs::read_to_string(path.join(PID)).unwrap_or_default();
             let pid = text.trim().parse().ok();
             Err(DataDirError::InUse { path: path.to_owned(), pid })
         }

@@ -296,7 +296,9 @@ async fn salvage_and_restore() {
     };
     expect(&salvage(file), DATA_DIR_IN_USE, &["is in use"]);
     old.kill_all().expect("killed");
+    let pid = std::fs::read(survivor.join("pid")).expect("the node has written it");
     expect(&salvage(file), 0, &["never come back", "2 shard(s)"]);
+    assert_eq!(std::fs::read(survivor.join("pid")).expect("it stays"), pid, "nothing is written");
     let written = std::fs::read(file).expect("it exists");
     assert!(!salvage(file).status.success(), "the only copy is not overwritten");
     assert_eq!(std::fs::read(file).expect("it exists"), written);
