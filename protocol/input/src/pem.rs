@@ -12,8 +12,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 /// Ends a message about a key or a signature that TLS cannot use. It names what every release and provider accepts.
-pub const SUPPORTED_KEYS: &str =
-    "use P-256 or P-384 with SHA-256 or SHA-384, Ed25519, or RSA of 2048 to 4096 bits";
+pub const SUPPORTED_KEYS: &str = "certificates and their CAs can use P-256 or P-384 with SHA-256 or SHA-384, \
+     Ed25519, or RSA of 2048 to 4096 bits with PKCS#1 signatures";
 
 const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";

@@ -340,9 +340,10 @@ fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String 
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
         ) => "the certificate must serve for both servers and clients".to_owned(),
         Error::InvalidCertificate(
-            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            CertificateError::BadSignature
+            | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
             | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-        ) => format!("the certificate's signature is not supported; {}", pem::SUPPORTED_KEYS),
+        ) => format!("the certificate's signature cannot be verified; {}", pem::SUPPORTED_KEYS),
         error => format!("the certificate cannot be used: {error}"),
     };
     let _ = write!(text, "; `leaseholdd cert create-node --cluster {cluster}` makes a new one");

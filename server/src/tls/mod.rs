@@ -254,6 +254,13 @@ fn explain(error: &Error) -> String {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => "the other side's certificate is not that of a node of this cluster".to_owned(),
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => format!(
+            "the other side's certificate has an unsupported signature; {}",
+            pem::SUPPORTED_KEYS
+        ),
         Error::NoCertificatesPresented => "the other side has no certificate".to_owned(),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             format!("{refused}: it is not signed by a CA that the other side knows")
