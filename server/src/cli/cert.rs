@@ -168,7 +168,7 @@ pub(super) fn create_ca(dir: &Path, key_type: Option<KeyType>) -> Result<PathBuf
     let mut params = params(&name, CA_LIFE);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = key::for_ca(key_type)?;
+    let key = key::generate(key_type)?;
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
     let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
     let path = pair.write(dir, CA)?;

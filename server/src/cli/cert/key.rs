@@ -17,8 +17,8 @@ pub enum KeyType {
     P256,
 }
 
-/// Makes the key of a CA. Without a type, rcgen chooses.
-pub(super) fn for_ca(key_type: Option<KeyType>) -> Result<KeyPair, String> {
+/// Makes a key. Without a type, rcgen chooses.
+pub(super) fn generate(key_type: Option<KeyType>) -> Result<KeyPair, String> {
     let key = match key_type {
         None => KeyPair::generate(),
         Some(KeyType::P384) => KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384),
@@ -27,7 +27,22 @@ pub(super) fn for_ca(key_type: Option<KeyType>) -> Result<KeyPair, String> {
     key.map_err(|error| error.to_string())
 }
 
-/// Makes a key of the CA's type, so that whoever can verify the CA can also verify the certificate.
+/// Makes the key of a certificate: P-256 if its CA has that, and otherwise the default.
+///
+/// It does not follow an operator's own CA further. An RSA key would have only 2048 bits, and OpenSSL 3.0 cannot read the
+/// format in which rcgen writes an Ed25519 key.
 pub(super) fn like(ca: &KeyPair) -> Result<KeyPair, String> {
-    KeyPair::generate_for(ca.algorithm()).map_err(|error| error.to_string())
+    let has_p256 = ca.algorithm() == &PKCS_ECDSA_P256_SHA256;
+    generate(has_p256.then_some(KeyType::P256))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ed25519_ca_gets_keys_that_openssl_can_read() {
+        let ca = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        assert_eq!(like(&ca).unwrap().algorithm(), &PKCS_ECDSA_P384_SHA384);
+    }
 }
