@@ -380,17 +380,17 @@ class RealKubernetes(WithPodman):
         def step(block):
             return manual("operate/restore", "Restore on Kubernetes", block)
 
-        self.shell(f"rm -f last.backup; cp -r leasehold/clients/{tenant} .")
+        self.shell(f"cp -r leasehold/clients/{tenant} .")
         if not has_survivor:
-            self.forwarded("leasehold backup create last.backup")
+            self.forwarded("leasehold backup create monday.backup")
         self.forwarded(f"leaseholdd tenant revoke {tenant} --dir leasehold --apply --from-env")
         self.kubectl("apply -f leasehold/kubernetes/secrets")
         old_token = self.token()
         for pod in range(2 if has_survivor else 3):
             self.kubectl(f"delete pvc/data-leasehold-{pod} pod/leasehold-{pod}")
 
-        self.shell(step(0) + (step(1) if has_survivor else ""))
-        restored = self.shell(step(2).replace(" --from ", " --longest-ttl 30s --from "))
+        choose_backup = step(1) if has_survivor else "backup=monday.backup\n"
+        restored = self.shell(step(0) + choose_backup + step(2).replace(" --from ", " --longest-ttl 30s --from "))
         config = self.home / "leasehold/nodes/all/config.toml"
         floor = re.search(r"token-floor = \d+", restored)[0]
         config.write_text(re.sub(r"token-floor = \d+\n", "", config.read_text()) + floor + "\n")

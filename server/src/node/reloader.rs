@@ -1,4 +1,5 @@
-//! Reads the node's files again at SIGHUP, and its credentials and `peers` also when they change. Publishes what the node runs with afterwards.
+//! Reads the node's files again at SIGHUP, and its credentials also when they change, and `peers` while the node warns of them.
+//! Publishes what the node runs with afterwards.
 //!
 //! Invariant: every change in these files is either applied, or reported in the log and to the cluster.
 
