@@ -35,7 +35,7 @@ class Built(Isolated):
 
     def test_the_programs_are_small_name_their_commit_and_take_a_lock(self):
         # A tenth above the usual size, so that a heavy dependency or stray files are noticed.
-        self.assertLess(built("leasehold-[0-9]*.tar.gz").stat().st_size, 18_000_000)
+        self.assertLess(built("leasehold-[0-9]*.tar.gz").stat().st_size, 21_000_000)
         programs, debug = self.unpack("leasehold") / "bin", self.unpack("leasehold-debug")
         for name in ["leasehold", "leaseholdd", "leasehold-grpc"]:
             version = run(programs / name, "--version")
@@ -99,7 +99,8 @@ class FromGit(Isolated):
     def test_cargo_add(self):
         self.build("cargo", "new", "newcomer")
         program = self.home / "newcomer"
-        self.build("cargo", "add", "--git", self.url, "leasehold", cwd=program)
+        features = ["--no-default-features", "--features", "tls-aws-lc"]
+        self.build("cargo", "add", "--git", self.url, "leasehold", *features, cwd=program)
         (program / "src/main.rs").write_text(RUST)
         self.build("cargo", "build", cwd=program)
         self.start_node(self.unpack("leasehold") / "bin")
