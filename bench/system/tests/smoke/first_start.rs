@@ -109,3 +109,21 @@ fn slow_a_token_floor_ahead_of_the_clock_gives_no_token_twice() {
     fs::write(config, text).expect("written");
     assert_has(&ended(site.on_host(1, "doctor")).1, advice);
 }
+
+#[test]
+#[ignore = "slow"]
+fn slow_the_warning_of_other_peers_ends_when_the_file_is_right() {
+    let _slot = beside_others();
+    let mut site = Site::start(3);
+    let config = site.path(&format!("hosts/{}/config.toml", site.node(1)));
+    let text = fs::read_to_string(&config).expect("text");
+    assert_has(&text, "3=");
+    site.stop(1);
+    fs::write(&config, text.replace("3=", "4=")).expect("written");
+    site.revive(1);
+    let warns = || site.ask("prod/clients/ops", "status").1.contains("has other peers");
+    until("status warns", warns);
+    assert_has(&ended(site.on_host(2, "doctor")).1, "correct the setting that it names");
+    fs::write(&config, text).expect("written");
+    until("the warning ends without a reload", || !warns());
+}
