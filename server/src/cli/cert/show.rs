@@ -6,6 +6,20 @@ use std::path::Path;
 use leasehold_input::pem;
 use leasehold_input::show::{hex, printable};
 use x509_parser::extensions::GeneralName;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::SubjectPublicKeyInfo;
+
+/// The usual names of curves and of algorithms without a curve, by their object identifiers.
+const KEY_TYPES: [(&str, &str); 7] = [
+    ("1.2.840.10045.3.1.7", "P-256"),
+    ("1.3.132.0.34", "P-384"),
+    ("1.3.132.0.35", "P-521"),
+    ("1.3.101.112", "Ed25519"),
+    ("2.16.840.1.101.3.4.3.17", "ML-DSA-44"),
+    ("2.16.840.1.101.3.4.3.18", "ML-DSA-65"),
+    ("2.16.840.1.101.3.4.3.19", "ML-DSA-87"),
+];
 
 pub(super) fn show(path: &Path) -> Result<String, String> {
     let described = match certificates(path) {
@@ -47,6 +61,7 @@ fn certificates(path: &Path) -> Result<String, String> {
         }
         let _ = writeln!(text, "  valid:   {} to {}", from.date(), to.date());
         let _ = writeln!(text, "  serial:  {}", hex(&certificate.serial.to_bytes_be()));
+        let _ = writeln!(text, "  key:     {}", key_type(certificate.public_key()));
         ends.push((to, subject));
     }
     if let Some((end, subject)) = ends.iter().min().filter(|_| ends.len() > 1) {
@@ -56,6 +71,19 @@ fn certificates(path: &Path) -> Result<String, String> {
         let _ = writeln!(text, "warning: {doubt}");
     }
     Ok(text)
+}
+
+/// Names the type of a key as the manual does, or else by its object identifier.
+fn key_type(key: &SubjectPublicKeyInfo<'_>) -> String {
+    if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
+        return format!("RSA of {} bits", BigUint::from_bytes_be(rsa.modulus).bits());
+    }
+    let curve = key.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
+    let identifier = curve.as_ref().unwrap_or(&key.algorithm.algorithm).to_id_string();
+    match KEY_TYPES.iter().find(|(known, _)| *known == identifier) {
+        Some((_, name)) => (*name).to_owned(),
+        None => format!("another type ({identifier})"),
+    }
 }
 
 fn lists(path: &Path) -> Result<String, String> {
@@ -85,4 +113,32 @@ fn lists(path: &Path) -> Result<String, String> {
         }
     }
     Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn it_names_the_type_of_the_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (algorithm, name) in [
+            (&rcgen::PKCS_ECDSA_P256_SHA256, "P-256"),
+            (&rcgen::PKCS_ECDSA_P384_SHA384, "P-384"),
+            (&rcgen::PKCS_ECDSA_P521_SHA512, "P-521"),
+            (&rcgen::PKCS_ED25519, "Ed25519"),
+            (&rcgen::PKCS_ML_DSA_44, "ML-DSA-44"),
+            (&rcgen::PKCS_ML_DSA_65, "ML-DSA-65"),
+            (&rcgen::PKCS_ML_DSA_87, "ML-DSA-87"),
+            (&rcgen::PKCS_RSA_SHA256, "RSA of 2048 bits"),
+        ] {
+            let key = KeyPair::generate_for(algorithm).unwrap();
+            let certificate = CertificateParams::default().self_signed(&key).unwrap();
+            std::fs::write(&file, certificate.pem()).unwrap();
+            let shown = show(file.path()).unwrap();
+            assert!(shown.contains(&format!("  key:     {name}\n")), "{shown}");
+        }
+    }
 }
