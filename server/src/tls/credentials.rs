@@ -18,11 +18,10 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
-use x509_parser::error::X509Error;
 
-use super::Current;
 use super::revoked::Revocations;
 use super::verifier::PeerVerifier;
+use super::{Current, Signature};
 
 /// Where a node's keys are, in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,10 +196,8 @@ impl Credentials {
         let mut cas = self.cas.iter().filter_map(|der| parse(der));
         cas.any(|ca| {
             chain.iter().filter_map(|der| parse(der)).any(|it| {
-                // The parser does not know every algorithm that handshakes do.
-                let verified = it.verify_signature(Some(ca.public_key()));
                 it.issuer() == ca.subject()
-                    && verified != Err(X509Error::SignatureVerificationError)
+                    && Signature::of(&it, ca.public_key()) != Signature::Invalid
             })
         })
     }

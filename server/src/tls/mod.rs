@@ -16,6 +16,7 @@ mod follow;
 mod net;
 mod presented;
 mod revoked;
+mod signature;
 mod stream;
 mod turns;
 mod verifier;
@@ -39,6 +40,7 @@ pub use self::follow::Follower;
 pub use self::net::{NodeNet, Reader, Writer, adopt};
 pub use self::presented::Presented;
 pub use self::revoked::{ListSummary, NODE_SUBJECT, Revocations, RevokedBy};
+pub use self::signature::Signature;
 
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

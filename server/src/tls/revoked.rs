@@ -12,7 +12,6 @@ use std::sync::Arc;
 use leasehold_input::show;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
-use x509_parser::error::X509Error;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::{OID_PKCS1_RSASSAPSS, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT};
 use x509_parser::prelude::{
@@ -20,6 +19,8 @@ use x509_parser::prelude::{
     X509Certificate,
 };
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
+
+use super::Signature;
 
 /// What each trusted CA has revoked.
 #[derive(Debug, Default)]
@@ -179,7 +180,7 @@ impl Revocations {
         // The key decides, because some tools encode the CA's name differently than the CA does.
         let signers = self.cas.iter_mut();
         let signers =
-            signers.filter(|(ca, _)| ca.has_signed(|key| list.verify_signature(key).is_ok()));
+            signers.filter(|(ca, _)| ca.has_signed(|key| Signature::of_list(list, key).is_valid()));
         let Some((_, revoked)) = signers.min_by_key(|(_, ca)| ca.subject != issuer) else {
             return Err(self.explain_unsigned(list, &issuer));
         };
@@ -210,7 +211,7 @@ impl Revocations {
     fn explain_unsigned(&self, list: &CertificateRevocationList<'_>, issuer: &str) -> String {
         let is_pss = list.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS;
         let is_unsupported = |key: &SubjectPublicKeyInfo<'_>| {
-            is_pss || list.verify_signature(key) == Err(X509Error::SignatureUnsupportedAlgorithm)
+            is_pss || Signature::of_list(list, key) == Signature::Unsupported
         };
         if self.cas.iter().any(|(ca, it)| it.subject == issuer && ca.has_signed(is_unsupported)) {
             return format!(
@@ -276,10 +277,7 @@ impl Revocations {
         self.cas.iter().any(|(ca, revoked)| {
             ca.name == name
                 && (revoked.all || revoked.serials.contains_key(&certificate.serial))
-                && ca.has_signed(|key| {
-                    let verified = certificate.verify_signature(Some(key));
-                    verified != Err(X509Error::SignatureVerificationError)
-                })
+                && ca.has_signed(|key| Signature::of(certificate, key) != Signature::Invalid)
         })
     }
 
@@ -314,7 +312,7 @@ impl Revocations {
             former.cas.iter().filter(|(ca, _)| !self.cas.contains_key(ca)).collect();
         let is_signed = |der: &[u8], trusted: &[&Authority]| {
             parse_x509_certificate(der).is_ok_and(|(_, it)| {
-                let signs = |key: &SubjectPublicKeyInfo<'_>| it.verify_signature(Some(key)).is_ok();
+                let signs = |key: &SubjectPublicKeyInfo<'_>| Signature::of(&it, key).is_valid();
                 !self.has(&it) && trusted.iter().any(|ca| ca.has_signed(signs))
             })
         };

@@ -39,7 +39,11 @@ impl Ca {
 
     /// An intermediate CA has the serial number `LEAKED`.
     fn below(parent: Option<&Self>) -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        Self::with_key(KeyPair::generate().expect("a key"), parent)
+    }
+
+    fn with_key(key: KeyPair, parent: Option<&Self>) -> Self {
+        let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.serial_number = parent.map(|_| LEAKED.into());
@@ -94,7 +98,11 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let site = Self { ca: Ca::new(), keys: Keys::temporary("bench").expect("keys") };
+        Self::of(Ca::new())
+    }
+
+    fn of(ca: Ca) -> Self {
+        let site = Self { ca, keys: Keys::temporary("bench").expect("keys") };
         site.write("ca.pem", &site.ca.pem);
         site.write("config.toml", "");
         for (name, serial) in [("node", NODE), ("leaked", LEAKED), ("tests", OTHER)] {

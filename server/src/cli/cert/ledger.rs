@@ -12,6 +12,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
+use crate::tls::Signature;
+
 const LEDGER: &str = "ledger";
 
 /// A certificate that is known to be well-formed.
@@ -92,7 +94,7 @@ impl Ledger {
     /// Whether the CA has issued this certificate to somebody else.
     pub(in crate::cli) fn has_issued(&self, certificate: &Certificate) -> bool {
         let (ca, parsed) = (self.ca.parsed(), certificate.parsed());
-        *certificate != self.ca && parsed.verify_signature(Some(ca.public_key())).is_ok()
+        *certificate != self.ca && Signature::of(&parsed, ca.public_key()).is_valid()
     }
 
     /// Returns the CA's certificates that are `wanted`, and the one in `file`, which may be

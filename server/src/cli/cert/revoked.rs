@@ -11,6 +11,7 @@ use x509_parser::time::ASN1Time;
 
 use super::ledger::{Certificate, Ledger};
 use super::{CA_LIFE, CRL, now, read_ca};
+use crate::tls::Signature;
 
 /// The certificates that one CA has revoked.
 pub(in crate::cli) struct Revoked {
@@ -45,7 +46,8 @@ impl Revoked {
             let der = CertificateRevocationListDer::from_pem_slice(block.as_bytes());
             let der = der.map_err(|_| damaged())?;
             let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|_| damaged())?;
-            let signs = |ca: &Certificate| list.verify_signature(ca.parsed().public_key()).is_ok();
+            let signs =
+                |ca: &Certificate| Signature::of_list(&list, ca.parsed().public_key()).is_valid();
             if signs(&self.ca) {
                 let number = list.crl_number().and_then(|number| u64::try_from(number).ok());
                 self.number = self.number.max(number.unwrap_or_default());

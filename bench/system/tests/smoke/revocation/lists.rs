@@ -1,5 +1,8 @@
 //! Revocation lists as other CAs write them: of intermediate CAs, in parts, and in other encodings.
 
+use std::process::Command;
+
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process;
 use rcgen::string::PrintableString;
 use rcgen::{
@@ -59,4 +62,21 @@ fn a_list_in_the_style_of_cfssl_is_enforced() {
     let pem = list.pem().unwrap();
     site.publish(pem.lines().filter(|line| !line.starts_with('-')).collect::<String>() + "\n");
     super::assert_has(&site.check(2), "the certificate is revoked in tls-crl");
+}
+
+#[test]
+fn a_ca_with_a_p521_or_ml_dsa_key_can_revoke() {
+    for algorithm in [&rcgen::PKCS_ECDSA_P521_SHA512, &rcgen::PKCS_ML_DSA_65] {
+        let new_ca = || Ca::with_key(KeyPair::generate_for(algorithm).unwrap(), None);
+        let site = Site::of(new_ca());
+        site.publish(new_ca().list(1, &[LEAKED]));
+        super::assert_has(&site.check(2), "is not signed by a CA of tls-ca");
+
+        site.write("ca-key.pem", site.ca.issuer.key().serialize_pem());
+        site.publish_as("crl.pem", site.ca.list(1, &[]));
+        let mut revoke = Command::new(process::binary("leaseholdd").unwrap());
+        revoke.args(["cert", "revoke", "leaked.pem", "--dir", "."]);
+        revoke.current_dir(site.keys.path(".")).succeeds();
+        site.assert_revoked(&site.start(1, None));
+    }
 }
