@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use leasehold_dial::in_turns;
-use leasehold_input::pem::{self, SUPPORTED_KEYS};
+use leasehold_input::pem::{self, SAME_NAME, SUPPORTED_KEYS};
 use leasehold_protocol::error::ErrorCode;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -211,6 +211,9 @@ pub(crate) fn explain(error: &io::Error) -> Failure {
                 CertificateError::UnknownIssuer => {
                     "the node's certificate is not signed by the client's CA".to_owned()
                 }
+                CertificateError::BadSignature => {
+                    format!("the node's certificate is not signed by the client's CA; {SAME_NAME}")
+                }
                 CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                     "the node's certificate has expired".to_owned()
                 }
@@ -231,7 +234,9 @@ pub(crate) fn explain(error: &io::Error) -> Failure {
                 AlertDescription::UnknownCA => format!("{refused}: the node does not know its CA"),
                 AlertDescription::CertificateExpired => format!("{refused}: it has expired"),
                 AlertDescription::DecryptError => {
-                    format!("{refused}: it cannot verify the signature; {SUPPORTED_KEYS}")
+                    format!(
+                        "{refused}: it cannot verify the signature; {SAME_NAME}; if not: {SUPPORTED_KEYS}"
+                    )
                 }
                 AlertDescription::UnsupportedCertificate => {
                     format!("{refused}: its extended key usage does not allow clients")

@@ -15,6 +15,9 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 pub const SUPPORTED_KEYS: &str = "certificates and their CAs can use P-256 or P-384 with SHA-256 or SHA-384, \
      Ed25519, or RSA of 2048 to 4096 bits with PKCS#1 signatures";
 
+/// Ends a message about a certificate whose issuer has a trusted CA's name, but whose signature is wrong.
+pub const SAME_NAME: &str = "another CA with the same name may have signed it";
+
 const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";
 

@@ -336,9 +336,11 @@ fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String 
         Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
         ) => "the certificate must serve for both servers and clients".to_owned(),
+        Error::InvalidCertificate(CertificateError::BadSignature) => {
+            return format!("the certificate is not signed by a CA of tls-ca; {}", pem::SAME_NAME);
+        }
         Error::InvalidCertificate(
-            CertificateError::BadSignature
-            | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
             | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
         ) => format!("the certificate's signature cannot be verified; {}", pem::SUPPORTED_KEYS),
         error => format!("the certificate cannot be used: {error}"),

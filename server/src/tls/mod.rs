@@ -27,7 +27,7 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use leasehold_input::pem;
+use leasehold_input::pem::{SAME_NAME, SUPPORTED_KEYS};
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error};
 
@@ -250,6 +250,9 @@ fn explain(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the other side's certificate is not signed by a CA of tls-ca".to_owned()
         }
+        Error::InvalidCertificate(CertificateError::BadSignature) => {
+            format!("the other side's certificate is not signed by a CA of tls-ca; {SAME_NAME}")
+        }
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => "the other side's certificate has expired".to_owned(),
@@ -259,10 +262,7 @@ fn explain(error: &Error) -> String {
         Error::InvalidCertificate(
             CertificateError::UnsupportedSignatureAlgorithmContext { .. }
             | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-        ) => format!(
-            "the other side's certificate has an unsupported signature; {}",
-            pem::SUPPORTED_KEYS
-        ),
+        ) => format!("the other side's certificate has an unsupported signature; {SUPPORTED_KEYS}"),
         Error::NoCertificatesPresented => "the other side has no certificate".to_owned(),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             format!("{refused}: it is not signed by a CA that the other side knows")
@@ -272,7 +272,9 @@ fn explain(error: &Error) -> String {
         }
         Error::AlertReceived(AlertDescription::BadCertificate) => refused.to_owned(),
         Error::AlertReceived(AlertDescription::DecryptError) => {
-            format!("{refused}: it cannot verify the signature; {}", pem::SUPPORTED_KEYS)
+            format!(
+                "{refused}: it cannot verify the signature; {SAME_NAME}; if not: {SUPPORTED_KEYS}"
+            )
         }
         error => format!("TLS: {error}"),
     }

@@ -193,6 +193,21 @@ impl Site {
     }
 }
 
+#[test]
+fn a_refusal_suspects_another_ca_with_the_same_name() {
+    let (site, namesake) = (Site::new(), Ca::new());
+    let cluster = site.start(1, None);
+    site.install("stranger", &namesake.issue(OTHER));
+    site.write("namesake.pem", &namesake.pem);
+    let mut doubter = site.client(&cluster, "tests");
+    doubter.env("LEASEHOLD_CA", site.keys.path("namesake.pem")).arg("whoami");
+    let of_clients = [site.ask(&cluster, "stranger").text(), doubter.run().text()];
+    site.install("node", &namesake.issue(NODE));
+    for refusal in of_clients.into_iter().chain([site.check(2)]) {
+        assert_has(&refusal, "another CA with the same name");
+    }
+}
+
 #[track_caller]
 pub(crate) fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in: {text}");
