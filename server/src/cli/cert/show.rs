@@ -1,10 +1,12 @@
 //! `leaseholdd cert show`: describes the certificates and revocation lists in a file.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 use std::path::Path;
 
 use leasehold_input::pem;
 use leasehold_input::show::{hex, printable};
+use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::public_key::PublicKey;
@@ -48,7 +50,8 @@ fn certificates(path: &Path) -> Result<String, String> {
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let names: Vec<_> = names
             .filter_map(|name| match name {
-                GeneralName::DNSName(name) | GeneralName::URI(name) => Some(*name),
+                GeneralName::DNSName(name) | GeneralName::URI(name) => Some((*name).to_owned()),
+                GeneralName::IPAddress(bytes) => address(bytes).map(|it| it.to_string()),
                 _ => None,
             })
             .collect();
@@ -73,12 +76,19 @@ fn certificates(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let version_4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    version_4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
 /// Names the type of a key as the manual does, or else by its object identifier.
 fn key_type(key: &SubjectPublicKeyInfo<'_>) -> String {
     if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
         return format!("RSA of {} bits", BigUint::from_bytes_be(rsa.modulus).bits());
     }
-    let curve = key.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
+    // Other parameters, such as those of a curve that is spelled out, would be misread as an identifier.
+    let name_of_curve = key.algorithm.parameters.as_ref().filter(|it| it.tag() == Tag::Oid);
+    let curve = name_of_curve.and_then(|name| name.as_oid().ok());
     let identifier = curve.as_ref().unwrap_or(&key.algorithm.algorithm).to_id_string();
     match KEY_TYPES.iter().find(|(known, _)| *known == identifier) {
         Some((_, name)) => (*name).to_owned(),
@@ -120,6 +130,15 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn it_shows_addresses_among_the_names() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let params = CertificateParams::new(["a.example", "10.0.0.1", "::1"].map(str::to_owned));
+        let certificate = params.unwrap().self_signed(&KeyPair::generate().unwrap()).unwrap();
+        std::fs::write(&file, certificate.pem()).unwrap();
+        assert!(show(file.path()).unwrap().contains("names:   a.example, 10.0.0.1, ::1\n"));
+    }
 
     #[test]
     fn it_names_the_type_of_the_key() {
