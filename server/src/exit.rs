@@ -41,7 +41,7 @@ exits! {
     ForcedStop = 12, "forced_stop", "A second signal interrupted the graceful shutdown.";
     ChildFailed = 13, "child_failed", "`leaseholdd dev`: a node of the local cluster could not start.";
     NodeRemoved = 14, "node_removed", "The node was removed from its cluster; its data directory cannot be used again.";
-    BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; the message gives the details.";
+    BackupUnusable = 15, "backup_unusable", "The backup cannot be read or written, or is damaged; the message gives the details.";
     ChecksFailed = 16, "checks_failed", "`leaseholdd doctor`: at least one check has failed.";
     ThreadLimit = 17, "thread_limit", "A thread cannot be started; the message names the limits to raise.";
     NotApplied = 18, "not_applied", "The cluster has not confirmed a change of its access policy. Nothing was changed, unless the message says that the outcome is unknown or that an edition is applied.";

@@ -122,10 +122,10 @@ pub struct Remains {
 impl Remains {
     /// Locks the directory and reads its identity; changes nothing in it.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        let none = || DataDirError::NeverUsed { path: path.to_owned() };
+        let without = |lacks| DataDirError::NeverUsed { path: path.to_owned(), lacks };
         let lock = lock_without_writing(path)?;
-        let owner = load_owner(path)?.ok_or_else(none)?;
-        let promise = load_promise(path)?.ok_or_else(none)?;
+        let owner = load_owner(path)?.ok_or_else(|| without(OWNER))?;
+        let promise = load_promise(path)?.ok_or_else(|| without(BIRTH))?;
         Ok(Self { path: path.to_owned(), owner, promise, _lock: lock })
     }
 

@@ -76,11 +76,17 @@ pub enum DataDirError {
         /// The first file found in it.
         what: String,
     },
-    /// A directory was never used, but a used one is needed.
-    #[error("{} is no data directory of a node that was ever part of a cluster", path.display())]
+    /// A directory shows no sign of use, but a used one is needed.
+    #[error(
+        "{} lacks the file `{lacks}`, which every member of a cluster has; name the node's data-dir, \
+         which may be a subdirectory such as `data`, or a complete copy of it",
+        path.display()
+    )]
     NeverUsed {
         /// The directory.
         path: PathBuf,
+        /// The name of the missing file.
+        lacks: &'static str,
     },
     /// The log of a core is missing.
     #[error(

@@ -296,6 +296,9 @@ async fn salvage_and_restore() {
     };
     expect(&salvage(file), DATA_DIR_IN_USE, &["is in use"]);
     old.kill_all().expect("killed");
+    let mut of_parent = Command::new(process::binary("leaseholdd").expect("built"));
+    of_parent.args(["salvage", "--to", file, "--from-data"]).arg(old.path());
+    expect(&of_parent.output().expect("it runs"), 6, &["lacks the file `owner`", "subdirectory"]);
     let pid = std::fs::read(survivor.join("pid")).expect("the node has written it");
     expect(&salvage(file), 0, &["never come back", "2 shard(s)"]);
     assert_eq!(std::fs::read(survivor.join("pid")).expect("it stays"), pid, "nothing is written");
