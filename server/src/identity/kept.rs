@@ -24,7 +24,8 @@ pub struct Kept {
 }
 
 impl Kept {
-    pub(super) fn load(dir: &Path) -> Result<Option<Self>, FileError> {
+    /// Reads the file in a directory, if it is there.
+    pub fn load(dir: &Path) -> Result<Option<Self>, FileError> {
         file::load(dir, KEPT, FileKind::Kept)
     }
 

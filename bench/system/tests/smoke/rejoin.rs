@@ -10,6 +10,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process::beside_others;
 use leasehold_harness::stall;
+use leasehold_server::identity::Kept;
 use serde_json::json;
 
 use crate::init::ended;
@@ -164,6 +165,13 @@ fn slow_all_nodes_lose_their_data_and_keep_every_guarantee() {
     assert!(new > old && !site.admits("leaked"));
     // A client that selects the cluster by its name follows it.
     until("it follows", || follower.ask(json!({ "op": "acquire", "key": "second" }))["ok"] == true);
+
+    // A node that dies before it has stored the end of the quarantine passes the whole length on.
+    let kept_ttl_ms = |id| {
+        let kept = Kept::load(&data(&site, id).with_file_name("keep")).expect("readable");
+        kept.map(|kept| kept.ttl_ms)
+    };
+    until("all keep the lower limit", || (1..=3).all(|id| kept_ttl_ms(id) == Some(5_000)));
 
     site.kill(2);
     fs::remove_dir_all(data(&site, 2)).expect("removed");
