@@ -36,7 +36,7 @@ kinds! {
     RefusedNode = "refused_node", EXAMINE_NODE;
     LostMajority = "lost_majority", "empty no node before you have read docs/operate/restore.md";
     Quarantine = Problem::QUARANTINE, "`leasehold status` shows how long it lasts";
-    RecoveryRisk = "recovery_risk", "correct the setting that it names; if it cannot store something, let it write to its keep-dir";
+    RecoveryRisk = "recovery_risk", "correct the setting that the warning names; if a write has failed, make the keep-dir writable";
     SlowFailover = "slow_failover", "raise the TTLs, or see docs/operate/tune.md#fast-failover";
     IncompleteReload = "incomplete_reload", "read that node's log, and reload or restart it";
     Unconfirmed = Problem::UNCONFIRMED, "ask again in a few seconds";

@@ -123,7 +123,9 @@ fn slow_the_warning_of_other_peers_ends_when_the_file_is_right() {
     site.revive(1);
     let warns = || site.ask("prod/clients/ops", "status").1.contains("has other peers");
     until("status warns", warns);
-    assert_has(&ended(site.on_host(2, "doctor")).1, "correct the setting that it names");
+    // `doctor` may report the view of a peer, which hears the warning one probe later.
+    let remedy = "correct the setting that the warning names";
+    until("doctor gives the remedy", || ended(site.on_host(2, "doctor")).1.contains(remedy));
     fs::write(&config, text).expect("written");
     until("the warning ends without a reload", || !warns());
 }
