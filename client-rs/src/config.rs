@@ -137,7 +137,10 @@ impl Config {
         mut self,
         options: impl Iterator<Item = &'a str>,
     ) -> Result<Self, Error> {
-        #[cfg_attr(not(feature = "__tls"), allow(unused_mut, reason = "they stay empty"))]
+        #[cfg_attr(
+            not(feature = "__tls"),
+            expect(unused_mut, reason = "only TLS options set them")
+        )]
         let (mut cert, mut key) = (None, None);
         for option in options.filter(|option| !option.is_empty()) {
             self = match option.split_once('=') {

@@ -16,7 +16,7 @@ pub const SUPPORTED_KEYS: &str = "certificates and their CAs can use P-256 or P-
      Ed25519, or RSA of 2048 to 4096 bits with PKCS#1 signatures";
 
 /// Ends a message about a certificate whose issuer has a trusted CA's name, but whose signature is wrong.
-pub const SAME_NAME: &str = "another CA with the same name may have signed it";
+pub const SAME_NAME: &str = "another CA with the same name may have issued the certificate";
 
 const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";

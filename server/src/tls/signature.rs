@@ -17,9 +17,9 @@ use x509_parser::verify::verify_signature;
 /// Whether a key has made a signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signature {
-    /// It has.
+    /// The key has made the signature.
     Valid,
-    /// It has not.
+    /// The key has not made the signature.
     Invalid,
     /// No known algorithm fits both the key and the signature.
     Unsupported,
@@ -43,7 +43,7 @@ impl Signature {
         self == Self::Valid
     }
 
-    /// Asks the parser first, because only it knows RSA with SHA-1, which older CAs use for their lists.
+    /// Tries x509-parser first, because rustls lacks RSA with SHA-1, which older CAs use for their lists.
     fn verify(
         key: &SubjectPublicKeyInfo<'_>,
         algorithm: &AlgorithmIdentifier<'_>,
@@ -66,7 +66,7 @@ impl Signature {
         let key = SubjectPublicKeyInfoDer::from(key.raw);
         let Ok(key) = RawPublicKeyEntity::try_from(&key) else { return Self::Unsupported };
         let known = aws_lc_rs::default_provider().signature_verification_algorithms.all;
-        // With ECDSA, several have the same identifier, and the key's curve decides.
+        // With ECDSA, several algorithms have the same identifier, and the key's curve decides.
         for candidate in known.iter().filter(|candidate| has_identifier(**candidate, algorithm)) {
             match key.verify_signature(*candidate, signed, signature) {
                 Ok(()) => return Self::Valid,
@@ -78,7 +78,7 @@ impl Signature {
     }
 }
 
-/// Never true for an algorithm with parameters. Those are RSA's, and the parser knows them.
+/// Never true for an algorithm with parameters. Only RSA has parameters, and x509-parser verifies RSA.
 fn has_identifier(candidate: &dyn SignatureVerificationAlgorithm, identifier: &Oid<'_>) -> bool {
     Oid::from_der(&candidate.signature_alg_id())
         .is_ok_and(|(parameters, own)| parameters.is_empty() && own == *identifier)
@@ -104,11 +104,14 @@ mod tests {
             &rcgen::PKCS_ML_DSA_65,
             &rcgen::PKCS_ML_DSA_87,
         ] {
-            let [own, other] = [(); 2].map(|()| {
+            let self_signed = || {
                 let key = KeyPair::generate_for(algorithm).unwrap();
                 CertificateParams::default().self_signed(&key).unwrap()
-            });
-            let [own, other] = [&own, &other].map(|it| parse_x509_certificate(it.der()).unwrap().1);
+            };
+            let own = self_signed();
+            let other = self_signed();
+            let (_, own) = parse_x509_certificate(own.der()).unwrap();
+            let (_, other) = parse_x509_certificate(other.der()).unwrap();
             assert_eq!(Signature::of(&own, own.public_key()), Signature::Valid, "{algorithm:?}");
             assert_eq!(
                 Signature::of(&own, other.public_key()),

@@ -195,7 +195,8 @@ impl Site {
 
 #[test]
 fn a_refusal_suspects_another_ca_with_the_same_name() {
-    let (site, namesake) = (Site::new(), Ca::new());
+    let site = Site::new();
+    let namesake = Ca::new();
     let cluster = site.start(1, None);
     site.install("stranger", &namesake.issue(OTHER));
     site.write("namesake.pem", &namesake.pem);

@@ -51,7 +51,7 @@ fn certificates(path: &Path) -> Result<String, String> {
         let names: Vec<_> = names
             .filter_map(|name| match name {
                 GeneralName::DNSName(name) | GeneralName::URI(name) => Some((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => address(bytes).map(|it| it.to_string()),
+                GeneralName::IPAddress(bytes) => address(bytes).map(|ip| ip.to_string()),
                 _ => None,
             })
             .collect();
@@ -87,8 +87,10 @@ fn key_type(key: &SubjectPublicKeyInfo<'_>) -> String {
         return format!("RSA of {} bits", BigUint::from_bytes_be(rsa.modulus).bits());
     }
     // Other parameters, such as those of a curve that is spelled out, would be misread as an identifier.
-    let name_of_curve = key.algorithm.parameters.as_ref().filter(|it| it.tag() == Tag::Oid);
-    let curve = name_of_curve.and_then(|name| name.as_oid().ok());
+    let curve = match &key.algorithm.parameters {
+        Some(parameters) if parameters.tag() == Tag::Oid => parameters.as_oid().ok(),
+        _ => None,
+    };
     let identifier = curve.as_ref().unwrap_or(&key.algorithm.algorithm).to_id_string();
     match KEY_TYPES.iter().find(|(known, _)| *known == identifier) {
         Some((_, name)) => (*name).to_owned(),
