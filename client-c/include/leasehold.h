@@ -295,6 +295,10 @@ int leasehold_acquire(leasehold_session session, const char *key, int64_t wait_m
  * failed is over with that report, and its handle is invalid. Until your handler returns from
  * LEASEHOLD_EVENT_FAILED, leasehold_await still gives the whole error.
  *
+ * If another thread calls leasehold_dispatch, handle LEASEHOLD_EVENT_FAILED there even though you
+ * call leasehold_await: an early failure can go to that thread, and leasehold_await then returns
+ * LEASEHOLD_BAD_HANDLE. leasehold_acquire always returns its own failure.
+ *
  * The call itself fails only if the library refuses the request without asking the cluster, as for
  * a bad argument or LEASEHOLD_ALREADY_HELD. */
 int leasehold_begin(leasehold_session session, const char *key, int64_t wait_ms,

@@ -120,6 +120,21 @@ static leasehold_options options_of(const request *r) {
     return options;
 }
 
+/* Returns the outcome of a request that has just begun, with `mutex` held since then. A failure is
+ * reported once, and the dispatching thread may get it before this thread waits. */
+static int await_outcome(leasehold_lock begun_lock) {
+    size_t cursor = events_len;
+    int code;
+    UNLOCKED(code = leasehold_await(begun_lock, LEASEHOLD_FOREVER, NULL));
+    if (code != LEASEHOLD_BAD_HANDLE) return code;
+    for (; cursor < events_len; cursor++) {
+        const leasehold_event *event = &events[cursor];
+        if (event->kind == LEASEHOLD_EVENT_FAILED && event->source == begun_lock.id)
+            return event->code;
+    }
+    return code;
+}
+
 static int lock(request *r) {
     char key[256];
     object *self = r->self;
@@ -132,7 +147,7 @@ static int lock(request *r) {
         UNLOCKED(code = leasehold_acquire(session, key, wait_ms, &options, &self->lock, NULL));
     } else {
         code = leasehold_begin(session, key, wait_ms, &options, &self->lock, NULL);
-        if (code == 0) UNLOCKED(code = leasehold_await(self->lock, LEASEHOLD_FOREVER, NULL));
+        if (code == 0) code = await_outcome(self->lock);
     }
     if (self->is_cancelled) return reply(r, "cancelled");
     self->is_granted = code == 0;
