@@ -13,7 +13,7 @@ use leasehold_dial::Link;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_testkit::hostile::{Random, times};
 use openraft_rt::AsyncRuntime;
-use rcgen::{CertificateParams, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -39,6 +39,17 @@ impl Authority {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         cert::run(&Request::Ca(dir.path().to_owned(), None)).unwrap();
+        Self(dir)
+    }
+
+    /// Every CA that this returns has the same name, and a key of its own.
+    fn namesake() -> Self {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(dir.path().join("ca-key.pem"), key.serialize_pem()).unwrap();
         Self(dir)
     }
 
@@ -252,6 +263,20 @@ fn only_nodes_of_the_cluster_are_peers() {
         let error = refused.expect("not a peer");
         assert!(error.to_string().contains(why), "{error}");
         client.join().unwrap();
+    }
+}
+
+#[test]
+fn both_nodes_suspect_another_ca_with_the_same_name() {
+    let (ours, theirs) = (Authority::namesake().net("prod"), Authority::namesake().net("prod"));
+    let mut port = Port::open();
+    let (dialled, accepted) = OsRt::run(port.connect(&ours, &theirs));
+    for (outcome, cause) in
+        [(dialled, "not signed by a CA of tls-ca"), (accepted, "refuses this node's certificate")]
+    {
+        let error = outcome.err().expect("the CAs differ").to_string();
+        assert!(error.contains(cause), "{error}");
+        assert!(error.contains("another CA with the same name"), "{error}");
     }
 }
 
