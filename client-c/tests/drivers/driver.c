@@ -120,8 +120,9 @@ static leasehold_options options_of(const request *r) {
     return options;
 }
 
-/* Returns the outcome of a request that has just begun, with `mutex` held since then. A failure is
- * reported once, and the dispatching thread may get it before this thread waits. */
+/* Returns the outcome of a request. A failure is reported once, and the dispatching thread may get
+ * the failure before this thread waits. The caller must have held `mutex` since leasehold_begin, so
+ * that no event of the request is recorded yet. */
 static int await_outcome(leasehold_lock begun_lock) {
     size_t cursor = events_len;
     int code;

@@ -42,7 +42,7 @@ impl Authority {
         Self(dir)
     }
 
-    /// Every CA that this returns has the same name, and a key of its own.
+    /// Returns a CA with a new key and a fixed name.
     fn namesake() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -268,16 +268,19 @@ fn only_nodes_of_the_cluster_are_peers() {
 
 #[test]
 fn both_nodes_suspect_another_ca_with_the_same_name() {
-    let (ours, theirs) = (Authority::namesake().net("prod"), Authority::namesake().net("prod"));
+    let dialler = Authority::namesake().net("prod");
+    let acceptor = Authority::namesake().net("prod");
     let mut port = Port::open();
-    let (dialled, accepted) = OsRt::run(port.connect(&ours, &theirs));
-    for (outcome, cause) in
-        [(dialled, "not signed by a CA of tls-ca"), (accepted, "refuses this node's certificate")]
-    {
-        let error = outcome.err().expect("the CAs differ").to_string();
-        assert!(error.contains(cause), "{error}");
-        assert!(error.contains("another CA with the same name"), "{error}");
-    }
+    let (dialled, accepted) = OsRt::run(port.connect(&dialler, &acceptor));
+    let hint = "another CA with the same name";
+
+    let error = dialled.err().expect("the CAs differ").to_string();
+    assert!(error.contains("not signed by a CA of tls-ca"), "{error}");
+    assert!(error.contains(hint), "{error}");
+
+    let error = accepted.err().expect("the CAs differ").to_string();
+    assert!(error.contains("refuses this node's certificate"), "{error}");
+    assert!(error.contains(hint), "{error}");
 }
 
 /// Sends a hello and reads the answer.
