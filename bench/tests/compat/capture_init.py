@@ -21,6 +21,8 @@ FIRST_START = re.compile(r"(?m)^(firstStartUntil: )?\d{10}$")
 YEAR_2200 = 7258118400
 # Tags of DER.
 BIT_STRING, GENERALIZED_TIME, SEQUENCE = 0x03, 0x18, 0x30
+# The object identifier of the signatures of a P-384 CA.
+ECDSA_WITH_SHA384 = bytes.fromhex("2a8648ce3d040303")
 
 
 def encode(tag: int, *parts: bytes) -> bytes:
@@ -56,7 +58,8 @@ def prolong(kind: str, text: str, ca_key: Path) -> str:
     # The fifth field is a certificate's validity, or the time of a list's next update.
     fields[4] = encode(SEQUENCE, items(fields[4])[0], end) if kind == "CERTIFICATE" else end
     signed = encode(SEQUENCE, *fields)
-    sign = ["openssl", "dgst", "-sha256", "-sign", str(ca_key)]
+    digest = "-sha384" if algorithm.endswith(ECDSA_WITH_SHA384) else "-sha256"
+    sign = ["openssl", "dgst", digest, "-sign", str(ca_key)]
     signature = encode(BIT_STRING, b"\0", subprocess.check_output(sign, input=signed))
     text = base64.b64encode(encode(SEQUENCE, signed, algorithm, signature)).decode()
     return f"-----BEGIN {kind}-----\n{textwrap.fill(text, 64)}\n"

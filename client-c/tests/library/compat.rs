@@ -21,8 +21,8 @@ use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 7] =
-    ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "a0df6476", "5e50e06b"];
+const RELEASES: [&str; 8] =
+    ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "a0df6476", "5e50e06b", "e9399314"];
 
 fn golden(release: &str) -> PathBuf {
     package_dir().join("tests/library/golden").join(release)

@@ -172,6 +172,11 @@ mod gateway_5e50e06b {
     include!("golden/5e50e06b/gateway.body.rs");
 }
 
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs an exchange")]
+mod gateway_e9399314 {
+    include!("golden/e9399314/gateway.body.rs");
+}
+
 /// Defines a module whose `run` calls the `group` of a frozen guide.
 macro_rules! group {
     ($name:ident, $file:literal) => {
@@ -267,6 +272,7 @@ fn the_examples_that_run_are_the_released_ones() {
         "647c72dd/consumer",
         "22606210/glommio",
         "5e50e06b/gateway",
+        "e9399314/gateway",
     ] {
         let released = read(format!("{name}.rs"));
         let lines = released.split_inclusive('\n').skip_while(|line| line.starts_with("//!"));

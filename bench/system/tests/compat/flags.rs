@@ -117,9 +117,12 @@ fn configuration_keys_remain() {
     keys.make(&["secret"]).expect("another secret");
     fs::write(dir.path().join("permissions.toml"), "[ops]\nadmin = true\n").expect("a file");
     fs::create_dir(dir.path().join("backups")).expect("a directory");
-    for release in RELEASES {
+    let files = RELEASES.map(|release| crate::golden().join(release).join("interface/config.toml"));
+    assert!(files[0].exists(), "the first release has all of its keys");
+    // A release without new keys has no file.
+    for file in files.iter().filter(|file| file.exists()) {
         let mut command = program("leaseholdd check-config --config");
-        command.arg(crate::golden().join(release).join("interface/config.toml"));
+        command.arg(file);
         command.current_dir(&dir);
         succeed(command);
     }

@@ -13,8 +13,10 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 8] =
-    ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "188f71dd", "a0df6476", "5e50e06b"];
+pub(crate) const RELEASES: [&str; 9] = [
+    "36b3356", "80800250", "647c72dd", "40add644", "22606210", "188f71dd", "a0df6476", "5e50e06b",
+    "e9399314",
+];
 
 /// Returns `first` and all later releases.
 pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
