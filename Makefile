@@ -11,7 +11,7 @@ BUILT ?= target/$(PROFILE:dev=debug)
 CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-RELEASE := 5e50e06b
+RELEASE := e9399314
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # Builds of one profile select the whole workspace, and then their targets. Another selection would give the
@@ -163,7 +163,7 @@ optimised:
 	$(MAKE) release PROFILE=optimised PROGRAMS=leaseholdd
 	ln -sf -t target/optimised ../debug/leasehold ../debug/leasehold-grpc
 
-upgrade: previous-release ## Upgrades a cluster from RELEASE=5e50e06b and back, under load.
+upgrade: previous-release ## Upgrades a cluster from RELEASE=e9399314 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture $(ONLY)
 
 previous-release: build

@@ -13,7 +13,7 @@ from rig import BASE, DIST, ROOT, WithPodman, built, run, until
 IMAGE, OLD_IMAGE = "localhost/leasehold:new", "localhost/leasehold:old"
 OLD_MANIFEST = ROOT / "bench/tests/compat/golden/40add644/kubernetes.yaml"
 OLD_PROGRAMS = ROOT / "target/releases/40add644"
-LAST, LAST_IMAGE = "5e50e06b", "localhost/leasehold:last"
+LAST, LAST_IMAGE = "e9399314", "localhost/leasehold:last"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
 INSTALL, CHANGES, RECIPES = "operate/kubernetes", "operate/kubernetes-changes", "recipes/kubernetes"
