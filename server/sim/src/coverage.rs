@@ -99,6 +99,8 @@ seen! {
     SwitchedOver,
     /// A switch-over to a silent standby changed nothing.
     SwitchOverRefused,
+    /// All clients were served again soon after an event.
+    ServiceResumed,
     /// A sick leader handed over by itself.
     SickLeaderMoved,
     /// All leaders stayed during a harmless slowness.

@@ -6,6 +6,7 @@
 //! make sim                 40 seeds, each in a process
 //! make sim N=1000          more seeds
 //! make sim SEED=7          one seed, in this process, with its timeline if it fails
+//! make sim ARGS=--service  only the round that checks the service, for each seed
 //! ```
 //!
 //! One process runs one seed. Seeds that once found something run first (`seeds/`), unless
@@ -47,6 +48,7 @@ mod restore;
 mod revoker;
 mod round;
 mod run;
+mod service;
 mod session;
 mod sickness;
 mod tables;
@@ -104,7 +106,12 @@ fn task() -> Task {
 }
 
 fn main() -> ExitCode {
+    let is_service_only = std::env::args().any(|flag| flag == "--service");
     match task() {
+        Task::One(seed) if is_service_only => run::run_service(seed..seed + 1),
+        Task::Many(Seeds { from, count, .. }) if is_service_only => {
+            run::run_service(from..from + count)
+        }
         Task::One(seed) => run::run_seed(seed),
         Task::Many(seeds) => {
             proof::prove();

@@ -1,6 +1,7 @@
 //! One run: form the cluster, let clients work through a storm of faults, let everything heal,
 //! and check.
 
+use std::ops::Range;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
 use crate::revoker::Revoker;
-use crate::{go_ahead, handover, rejoin, sickness, takeover, wake};
+use crate::{go_ahead, handover, rejoin, service, sickness, takeover, wake};
 
 /// One seed in so many has a greedy client during its faults.
 const GREEDY_EVERY: u64 = 3;
@@ -53,6 +54,11 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
             takeover::round(seed, &params)?,
             go_ahead::rounds(seed, &params)?,
             rejoin::round(seed, &params)?,
+            if seed.is_multiple_of(service::EVERY) {
+                service::round(seed, &params)?
+            } else {
+                vec![]
+            },
         ]
         .concat())
     };
@@ -99,6 +105,19 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
     seen.into_iter().for_each(|seen| cluster.coverage.count(seen));
     count(&cluster, &crowd);
     report(seed, &cluster, &crowd, &swarm, &reports)
+}
+
+/// Plays only the round of `service`, for each seed.
+pub(crate) fn run_service(seeds: Range<u64>) -> ExitCode {
+    let mut failed = Vec::new();
+    for seed in seeds {
+        if let Err(cluster) = service::round(seed, &Params::draw(seed, &SimRng::new(seed))) {
+            print_violations(seed, &cluster);
+            failed.push(seed);
+        }
+    }
+    println!("failed: {failed:?}");
+    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
 fn start_operators(cluster: &Rc<Cluster>) -> Operators {
@@ -269,11 +288,15 @@ fn report(
 }
 
 fn report_violations(seed: u64, cluster: &Cluster) -> ExitCode {
+    print_violations(seed, cluster);
+    println!("again: make sim SEED={seed}");
+    ExitCode::from(1)
+}
+
+fn print_violations(seed: u64, cluster: &Cluster) {
     let violations = cluster.violations.list();
     for violation in &violations {
         println!("seed {seed}: VIOLATION of {violation}");
     }
     cluster.timeline.show(seed, &cluster.ledger, &violations);
-    println!("again: make sim SEED={seed}");
-    ExitCode::from(1)
 }
