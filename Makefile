@@ -185,7 +185,7 @@ torture: build ## Runs clusters under faults on a private network for T=15m, fro
 
 sim: ## Runs N=40 simulated clusters from seed FROM=0 on, or the one of SEED.
 	$(CARGO) test --locked --profile sim -p leasehold-sim --test sim -- \
-		$(if $(SEED),--seed $(SEED),--from $(FROM) --seeds $(N))
+		$(if $(SEED),--seed $(SEED),--from $(FROM) --seeds $(N)) $(ARGS)
 
 programs: ## Runs N=40 random programs over the client's core from seed FROM=0 on, or traces the one of SEED.
 	LEASEHOLD_SIM_FIRST=$(or $(SEED),$(FROM)) LEASEHOLD_SIM_SEEDS=$(if $(SEED),1,$(N)) \
@@ -221,6 +221,16 @@ release: ## Builds the programs that measurements need into target/release.
 
 bench: release ## Measures load, latency and failover.
 	$(BUILT)/bench smoke --json target/bench.json
+
+AGAINST = $(RELEASE)
+# $(call version-dir,COMMIT): where the scorecard's programs of a commit are.
+version-dir = target/releases/$(shell git rev-parse --quiet --verify --short=8 '$(1)^{commit}')/scorecard
+
+scorecard: ## Prints what is worse in this tree, or in OF=COMMIT, than in AGAINST=e9399314; ONLY=FILTER or ARGS=--all; needs root.
+	$(MAKE) release PROGRAMS='leaseholdd bench workload'
+	$(foreach commit,$(AGAINST) $(OF),bench/workload/build.sh '$(commit)' $(call version-dir,$(commit)) &&) true
+	target/release/bench scorecard $(if $(OF),$(call version-dir,$(OF)),target/release) $(call version-dir,$(AGAINST)) \
+		--json target/scorecard.json $(if $(ONLY),--only '$(ONLY)') $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 peers: ## Builds the newest etcd, and unpacks ZooKeeper and Redis, in PEERS=target/tools/peers for `make compare`; needs Go.
 	bench/install-peers.sh $(PEERS)

@@ -4,22 +4,50 @@ use std::io;
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
-/// Moves the nodes' processes to the first processor, and runs `measure` on the last one. Whatever `measure`
-/// starts inherits that processor.
+/// Keeps the calling thread on the last processor until it is dropped. Whatever the thread starts inherits that
+/// processor.
+pub(crate) struct Apart {
+    allowed: CpuSet,
+    first: usize,
+    last: usize,
+}
+
+impl Apart {
+    /// Also moves the nodes' processes to the first processor.
+    pub(crate) fn from_nodes(nodes: impl IntoIterator<Item = u32>) -> io::Result<Self> {
+        let allowed = sched_getaffinity(None)?;
+        let mut cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
+        let first = cpus.next().expect("this thread runs");
+        let last = cpus.next_back().unwrap_or(first);
+        for pid in nodes {
+            pin_process(pid, first)?;
+        }
+        pin_thread(None, last)?;
+        Ok(Self { allowed, first, last })
+    }
+
+    /// Runs `start` on the nodes' processor, so that the nodes that it starts stay there.
+    pub(crate) fn beside_nodes(&self, start: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        pin_thread(None, self.first)?;
+        let started = start();
+        pin_thread(None, self.last)?;
+        started
+    }
+}
+
+impl Drop for Apart {
+    fn drop(&mut self) {
+        sched_setaffinity(None, &self.allowed).expect("the thread had these processors before");
+    }
+}
+
+/// Runs `measure` apart from the nodes' processes.
 pub(crate) fn apart_from<T>(
     nodes: impl IntoIterator<Item = u32>,
     measure: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let allowed = sched_getaffinity(None)?;
-    let mut cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
-    let first = cpus.next().expect("this thread runs");
-    for pid in nodes {
-        pin_process(pid, first)?;
-    }
-    pin_thread(None, cpus.next_back().unwrap_or(first))?;
-    let measured = measure();
-    sched_setaffinity(None, &allowed)?;
-    measured
+    let _apart = Apart::from_nodes(nodes)?;
+    measure()
 }
 
 fn pin_thread(thread: Option<Pid>, cpu: usize) -> io::Result<()> {

@@ -13,6 +13,7 @@ pub mod neighbours;
 pub mod network;
 pub mod page;
 pub mod probe;
+pub mod scorecard;
 pub mod stats;
 pub mod storage;
 mod svg;

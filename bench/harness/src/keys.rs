@@ -23,11 +23,14 @@ pub struct Keys {
 impl Keys {
     /// Makes a CA, and certificates for the nodes of `cluster` and for a client, in a directory.
     pub fn create(dir: &Path, cluster: &str) -> io::Result<Self> {
+        Self::create_with(dir, cluster, &[])
+    }
+
+    fn create_with(dir: &Path, cluster: &str, ca_flags: &[&str]) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let keys = Self { path: dir.to_owned(), _dir: None };
-        for order in
-            [&["create-ca"][..], &["create-node", "--cluster", cluster], &["create-client", CLIENT]]
-        {
+        keys.make(&[&["create-ca"], ca_flags].concat())?;
+        for order in [&["create-node", "--cluster", cluster][..], &["create-client", CLIENT]] {
             keys.make(order)?;
         }
         Ok(keys)
@@ -35,8 +38,13 @@ impl Keys {
 
     /// The same in a temporary directory.
     pub fn temporary(cluster: &str) -> io::Result<Self> {
+        Self::temporary_with(cluster, &[])
+    }
+
+    /// The same with further flags for `create-ca`.
+    pub fn temporary_with(cluster: &str, ca_flags: &[&str]) -> io::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let keys = Self::create(dir.path(), cluster)?;
+        let keys = Self::create_with(dir.path(), cluster, ca_flags)?;
         Ok(Self { _dir: Some(Arc::new(dir)), ..keys })
     }
 

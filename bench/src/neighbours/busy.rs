@@ -1,5 +1,4 @@
-//! The busy program of `bench neighbours`. It uses only the library's public API, so the example
-//! `neighbour` builds it with earlier releases too.
+//! The busy program of `bench neighbours`.
 //!
 //! It prints how many operations it has finished: once when its load has begun, and then for each line of
 //! its input.

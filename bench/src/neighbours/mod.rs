@@ -10,7 +10,6 @@ mod etcd;
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
@@ -49,9 +48,6 @@ pub struct Options {
     /// The neighbours, as ROLE:NUMBER. The roles are tasks, values, connections, reads, lists and watchers.
     #[arg(long, value_delimiter = ',', default_value = USUAL)]
     neighbours: Vec<Neighbour>,
-    /// Run this build of the example `neighbour` beside Leasehold, such as one with an earlier library.
-    #[arg(long, value_name = "FILE")]
-    program: Option<PathBuf>,
     /// Duration of each run, in seconds.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
@@ -103,6 +99,7 @@ pub fn be_busy(neighbour: Neighbour, etcd: Option<SocketAddr>) -> io::Result<()>
 fn measure(
     options: &Options,
     neighbour: Neighbour,
+    #[cfg_attr(not(feature = "peers"), expect(unused_variables, reason = "it tells only of etcd"))]
     system: System,
     running: &dyn Running,
 ) -> io::Result<Beside> {
@@ -111,11 +108,7 @@ fn measure(
     let _inside = runtime.enter();
     let mut command = Command::new("chrt");
     command.args(["--idle", "0"]);
-    match &options.program {
-        Some(program) if system != System::Etcd => command.arg(program),
-        _ => command.arg(std::env::current_exe()?).arg("neighbour"),
-    };
-    command.arg(neighbour.to_string());
+    command.arg(std::env::current_exe()?).arg("neighbour").arg(neighbour.to_string());
 
     #[cfg(feature = "peers")]
     if system == System::Etcd {

@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "it measures real time")]
 
-mod disks;
+pub(crate) mod disks;
 pub mod network_disk;
 
 use std::fmt;

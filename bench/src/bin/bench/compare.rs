@@ -1,5 +1,5 @@
-//! The commands that compare: with other systems, with an empty cluster, and with the limits of what
-//! operations may cost.
+//! The commands that compare: with other systems, with an earlier version, with an empty cluster, and with the
+//! limits of what operations may cost.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
-use leasehold_bench::{growth, neighbours, storage};
+use leasehold_bench::{growth, neighbours, scorecard, storage};
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
@@ -24,6 +24,14 @@ fn choose(systems: &mut Vec<System>, baseline: Option<&Path>) -> io::Result<()> 
         let skip = |reason: &String| println!("{}: skipped, {reason}", system.name());
         system.version().inspect_err(skip).is_ok()
     });
+    Ok(())
+}
+
+pub(crate) fn run_scorecard(options: &scorecard::Options, report: &mut Report) -> io::Result<()> {
+    let scorecard = scorecard::run(options)?;
+    show(report, &scorecard);
+    goal(report, scorecard.is_clean(), "no figure stays worse");
+    report.scorecard = Some(scorecard);
     Ok(())
 }
 

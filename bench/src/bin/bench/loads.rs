@@ -1,16 +1,15 @@
-//! Loads of one cluster: open loop, closed loop, overload, watches.
+//! Loads of one cluster: open loop, closed loop, watches.
 
 use std::io;
 
 use leasehold_bench::growth::holders::Holders;
 use leasehold_bench::load::tasks::Keys;
-use leasehold_bench::load::{Client, Mode, Outcome, Plan, Target};
+use leasehold_bench::load::{Mode, Outcome, Plan, Target};
 use leasehold_bench::page::{Spread, Table, number};
 use leasehold_bench::stats::median_index;
 use leasehold_bench::{timeline, watching};
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process;
-use leasehold_protocol::limits::WINDOW;
 
 use crate::{Cli, Load, Report, Sender, goal, show, spec};
 
@@ -24,16 +23,6 @@ pub(crate) fn smoke(cli: &Cli, open_s: u64, closed_s: u64, report: &mut Report) 
         run(cli, Mode::Closed { in_flight }, sender(connections), closed_s, report)?;
     }
     Ok(())
-}
-
-/// Keeps the request windows of all sessions full, which is what any rate does that the cluster
-/// cannot serve. An acquire takes three numbers of a window.
-pub(crate) fn overload(cli: &Cli, seconds: u64, report: &mut Report) -> io::Result<()> {
-    let mode = Mode::Closed { in_flight: (WINDOW / 3) as usize };
-    let sender = Sender { client: Client::Bare, ..Sender::USUAL };
-    with_target(cli, false, report, |cluster, target, report| {
-        run_load(cluster, target, plan(cli, mode, sender, seconds), sender, 1, report)
-    })
 }
 
 pub(crate) fn run(

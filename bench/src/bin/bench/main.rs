@@ -27,7 +27,7 @@ use leasehold_bench::neighbours::{self, busy::Neighbour};
 use leasehold_bench::network::{latency, sick, takeover};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
-use leasehold_bench::{charts, groups, probe, storage, timeline, train, watching};
+use leasehold_bench::{charts, groups, probe, scorecard, storage, timeline, train, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
 use leasehold_harness::cluster::Spec;
@@ -125,13 +125,9 @@ enum Command {
         #[arg(long, default_value_t = 5)]
         seconds: u64,
     },
-    /// Ask for more than the cluster can serve. Exits with 1 after an election, an error or a lost
-    /// session.
-    Overload {
-        /// Duration, in seconds.
-        #[arg(long, default_value_t = 600)]
-        seconds: u64,
-    },
+    /// Compare two versions in many settings, crowds and events; `make scorecard` builds them. Needs root.
+    /// Exits with 1 if a figure stays worse.
+    Scorecard(scorecard::Options),
     /// Measure load, memory and processor time beside many sessions with a lock each.
     Growth {
         /// Numbers of sessions. The others are compared with the first.
@@ -273,6 +269,7 @@ enum Command {
 struct Report {
     loads: Vec<Load>,
     comparison: Option<Comparison>,
+    scorecard: Option<scorecard::Scorecard>,
     storage: Option<storage::Results>,
     growth: Vec<Growth>,
     renewals: Vec<Series<renewals::Renewal>>,
@@ -363,7 +360,7 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
         Command::Closed { sender, in_flight, seconds } => {
             loads::run(cli, Mode::Closed { in_flight }, sender, seconds, report)
         }
-        Command::Overload { seconds } => loads::overload(cli, seconds, report),
+        Command::Scorecard(ref options) => compare::run_scorecard(options, report),
         Command::Growth { ref sessions, rounds, seconds } => {
             compare::run_growth(&spec(cli, false)?, sessions, rounds, seconds, report)
         }

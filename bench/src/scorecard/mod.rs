@@ -1,0 +1,265 @@
+//! Compares two versions in many scenarios, and reports what stays worse in the new one
+//! (docs/contributing/SCORECARD.md).
+//!
+//! `scenario` chooses what to run, `run` measures one version once, and `figures` and `prices` say what counts
+//! as worse. One run is short and noisy, so a figure is reported only if it is worse in each of several rounds.
+
+mod figures;
+mod prices;
+mod program;
+mod run;
+mod scenario;
+mod stage;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use leasehold_harness::process;
+use serde::Serialize;
+
+use self::figures::{Figure, Figures};
+use self::prices::Price;
+use self::scenario::{Filter, Scenario};
+use crate::page::{Spread, Table};
+
+/// Noise that makes a figure look worse in one round of five does so in all of these once in 600 times.
+const ROUNDS: usize = 4;
+
+/// What to compare.
+#[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
+pub struct Options {
+    /// The directory with the `leaseholdd` and the `workload` of the version that is judged.
+    new: PathBuf,
+    /// The same for the version that it is compared with.
+    old: PathBuf,
+    /// Run all scenarios that have these values, such as `links-20ms/tasks,burst`.
+    #[arg(long, value_delimiter = ',', value_name = "FILTER")]
+    only: Vec<Filter>,
+    /// Run all scenarios.
+    #[arg(long, conflicts_with = "only")]
+    all: bool,
+    /// Chooses the scenarios of a usual run.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Give both versions the old library, so that only the nodes differ.
+    #[arg(long)]
+    nodes_only: bool,
+    /// Print the figures of every run.
+    #[arg(long)]
+    verbose: bool,
+}
+
+/// The programs of one side.
+#[derive(Debug)]
+struct Version {
+    /// What `leaseholdd --version` prints, such as `0.9.0 (e9399314)`.
+    name: String,
+    /// The second number of that version.
+    minor: u32,
+    /// The directory of `leaseholdd`.
+    nodes: PathBuf,
+    workload: PathBuf,
+}
+
+impl Version {
+    fn find(nodes: &Path, library: &Path) -> io::Result<Self> {
+        let (server, workload) = (nodes.join("leaseholdd"), library.join("workload"));
+        if let Some(missing) = [&server, &workload].into_iter().find(|file| !file.is_file()) {
+            let text = format!("{} is missing; `make scorecard` builds it", missing.display());
+            return Err(io::Error::new(io::ErrorKind::NotFound, text));
+        }
+        let printed = Command::new(&server).arg("--version").output()?.stdout;
+        let printed = String::from_utf8_lossy(&printed);
+        let name = printed.trim().trim_start_matches("leaseholdd ").to_owned();
+        let minor = name.split('.').nth(1).and_then(|minor| minor.parse().ok());
+        let unknown = || io::Error::other(format!("{} prints no version", server.display()));
+        Ok(Self { minor: minor.ok_or_else(unknown)?, name, nodes: nodes.to_owned(), workload })
+    }
+}
+
+/// One run of each version.
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Round {
+    new: Figures,
+    old: Figures,
+}
+
+/// The result of one scenario.
+#[derive(Debug, Serialize)]
+pub struct Outcome {
+    scenario: Scenario,
+    rounds: Vec<Round>,
+    /// The figures that were worse in all of `ROUNDS` rounds.
+    worse: Vec<Figure>,
+    /// The prices that excuse a figure of the last round.
+    paid: Vec<&'static Price>,
+}
+
+/// The result of all scenarios.
+#[derive(Debug, Serialize)]
+pub struct Scorecard {
+    new: String,
+    old: String,
+    outcomes: Vec<Outcome>,
+}
+
+/// Runs the scenarios that the options select. Prints its progress to the standard error.
+pub fn run(options: &Options) -> io::Result<Scorecard> {
+    process::raise_open_files()?;
+    let new_library = if options.nodes_only { &options.old } else { &options.new };
+    let new = Version::find(&options.new, new_library)?;
+    let old = Version::find(&options.old, &options.old)?;
+    let scenarios = if options.all {
+        Scenario::all()
+    } else if options.only.is_empty() {
+        Scenario::usual(options.seed)
+    } else {
+        Scenario::matching(&options.only)
+    };
+    let mut outcomes = Vec::new();
+    for (number, &scenario) in (1..).zip(&scenarios) {
+        eprintln!("{number}/{} {scenario}", scenarios.len());
+        let prices = prices::between(old.minor, new.minor, scenario);
+        let measure = |index| measure_round(scenario, &new, &old, index, options.verbose);
+        let outcome = judge(scenario, &prices, measure)?;
+        for figure in &outcome.worse {
+            eprintln!("    worse: {}", figure.name());
+        }
+        outcomes.push(outcome);
+    }
+    Ok(Scorecard { new: new.name, old: old.name, outcomes })
+}
+
+/// Measures rounds as long as some figure has been worse in all of them.
+fn judge(
+    scenario: Scenario,
+    prices: &[&'static Price],
+    mut measure: impl FnMut(usize) -> io::Result<Round>,
+) -> io::Result<Outcome> {
+    let worse = Figure::ALL.to_vec();
+    let mut outcome = Outcome { scenario, rounds: Vec::new(), worse, paid: Vec::new() };
+    while !outcome.worse.is_empty() && outcome.rounds.len() < ROUNDS {
+        let round = measure(outcome.rounds.len())?;
+        let (new, old) = (&round.new, &round.old);
+        outcome.worse.retain(|figure| figure.is_worse(new, old, figure.tolerance()));
+        let is_paid =
+            |price: &&Price| outcome.worse.contains(&price.figure) && price.covers(new, old);
+        outcome.paid = prices.iter().copied().filter(is_paid).collect();
+        outcome.worse.retain(|figure| outcome.paid.iter().all(|price| price.figure != *figure));
+        outcome.rounds.push(round);
+    }
+    Ok(outcome)
+}
+
+/// The versions take turns at going first. One that cannot even run the scenario gets the worst figures.
+fn measure_round(
+    scenario: Scenario,
+    new: &Version,
+    old: &Version,
+    index: usize,
+    is_verbose: bool,
+) -> io::Result<Round> {
+    let measure = |version: &Version| {
+        let measured = run::measure(scenario, version);
+        match &measured {
+            Ok(figures) if is_verbose => eprintln!("    {figures}  {}", version.name),
+            Ok(_) => {}
+            Err(error) => eprintln!("    {} has failed: {error}", version.name),
+        }
+        measured
+    };
+    let (new, old) = if index.is_multiple_of(2) {
+        (measure(new), measure(old))
+    } else {
+        let old = measure(old);
+        (measure(new), old)
+    };
+    if let (Err(error), Err(_)) = (&new, &old) {
+        return Err(io::Error::other(format!("neither version can run {scenario}: {error}")));
+    }
+    Ok(Round { new: new.unwrap_or(Figures::FAILED), old: old.unwrap_or(Figures::FAILED) })
+}
+
+impl Scorecard {
+    /// Returns whether no figure has stayed worse.
+    pub fn is_clean(&self) -> bool {
+        self.outcomes.iter().all(|outcome| outcome.worse.is_empty())
+    }
+}
+
+impl std::fmt::Display for Scorecard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { new, old, outcomes } = self;
+        let worse = outcomes.iter().filter(|outcome| !outcome.worse.is_empty()).count();
+        writeln!(f, "{new} is worse than {old} in {worse} of {} scenarios.", outcomes.len())?;
+        let mut table = Table::new(["scenario", "figure", "new", "old"]);
+        for Outcome { scenario, rounds, worse, .. } in outcomes {
+            for figure in worse {
+                let new = Spread::of(rounds.iter().map(|round| figure.of(&round.new)));
+                let old = Spread::of(rounds.iter().map(|round| figure.of(&round.old)));
+                let cells = [figure.name().to_owned(), new.to_string(), old.to_string()];
+                table.row(scenario.to_string(), cells);
+            }
+        }
+        if worse > 0 {
+            write!(f, "\n{table}")?;
+        }
+        for price in prices::ALL {
+            let paid = outcomes.iter().filter(|outcome| outcome.paid.contains(&price)).count();
+            if paid > 0 {
+                writeln!(f, "A stated price, in {paid} of them: {}", price.reason)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const USUAL: Figures = Figures {
+        rate: 1_000.0,
+        p50_ms: 1.0,
+        p99_ms: 5.0,
+        recovery_ms: 0.0,
+        errors: 0.0,
+        lost: 0.0,
+    };
+    const SLOW: Figures = Figures { rate: 700.0, ..USUAL };
+    const VERY_SLOW: Figures = Figures { rate: 300.0, ..USUAL };
+    const LOSING: Figures = Figures { lost: 1.0, ..USUAL };
+    const PRICE: Price = Price {
+        since_minor: 9,
+        scenarios: &["tasks"],
+        figure: Figure::Rate,
+        factor: 2.0,
+        reason: "",
+    };
+
+    /// Returns the worse figures, and the number of rounds that were measured.
+    fn verdict(new: [Figures; ROUNDS], prices: &[&'static Price]) -> (Vec<Figure>, usize) {
+        let measure = |index: usize| Ok(Round { new: new[index], old: USUAL });
+        let outcome = judge(Scenario::all()[0], prices, measure).unwrap();
+        (outcome.worse, outcome.rounds.len())
+    }
+
+    #[test]
+    fn only_a_figure_that_is_worse_in_every_round_is_reported() {
+        assert_eq!(verdict([USUAL; ROUNDS], &[]), (vec![], 1));
+        assert_eq!(verdict([SLOW, SLOW, USUAL, SLOW], &[]), (vec![], 3));
+        assert_eq!(verdict([SLOW, LOSING, SLOW, LOSING], &[]), (vec![], 2));
+        assert_eq!(verdict([SLOW; ROUNDS], &[]), (vec![Figure::Rate], ROUNDS));
+        assert_eq!(verdict([LOSING; ROUNDS], &[]), (vec![Figure::Lost], ROUNDS));
+        assert_eq!(verdict([Figures::FAILED; ROUNDS], &[]), (Figure::ALL.to_vec(), ROUNDS));
+    }
+
+    #[test]
+    fn a_price_excuses_only_its_figure_and_only_up_to_its_limit() {
+        assert_eq!(verdict([SLOW; ROUNDS], &[&PRICE]), (vec![], 1));
+        assert_eq!(verdict([VERY_SLOW; ROUNDS], &[&PRICE]), (vec![Figure::Rate], ROUNDS));
+        assert_eq!(verdict([LOSING; ROUNDS], &[&PRICE]), (vec![Figure::Lost], ROUNDS));
+    }
+}

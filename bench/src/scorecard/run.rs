@@ -1,0 +1,117 @@
+//! Runs one scenario once, on a new cluster of one version.
+//!
+//! The nodes share the first processor, and all programs the last.
+
+use std::io;
+use std::thread::sleep;
+use std::time::Duration;
+
+use leasehold::Client;
+use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::cluster::{Cluster, PATIENCE};
+use leasehold_harness::runtime;
+use leasehold_protocol::ids::ShardId;
+use leasehold_workload::{Report, Role};
+use rustix::process::Signal;
+
+use super::Version;
+use super::figures::Figures;
+use super::program::Program;
+use super::scenario::{Event, Scenario};
+use super::stage::Stage;
+use crate::apart::Apart;
+
+/// The time in which the load settles, and which is not measured.
+const WARM_UP: Duration = Duration::from_millis(200);
+const BEFORE_EVENT: Duration = Duration::from_millis(700);
+/// Longer than the TTL of the locks that the programs keep, so that every loss shows.
+const AFTER_EVENT: Duration = Duration::from_millis(2_200);
+/// The length of `Event::Pause`, as a share of the shortest TTL. The manual promises that locks outlast it.
+const PAUSE_SHARE: f64 = 0.44;
+
+/// A cluster, and the programs that only an event needs.
+struct Run<'a> {
+    version: &'a Version,
+    doomed: Option<Program>,
+    newcomers: Option<Program>,
+    apart: Apart,
+    stage: Stage,
+}
+
+pub(super) fn measure(scenario: Scenario, version: &Version) -> io::Result<Figures> {
+    let stage = Stage::start(scenario, version)?;
+    let apart = Apart::from_nodes(pids(&stage.cluster))?;
+    let mut run = Run { version, doomed: None, newcomers: None, apart, stage };
+    if scenario.event == Event::MassDeath {
+        run.doomed = Some(run.start(Role::Doomed)?);
+    }
+    let mut programs = [run.start(Role::Light)?, run.start(scenario.crowd.role())?];
+    let warmed_up = Deadline::after(WARM_UP);
+    let leader = run.stage.cluster.wait_leader(0, PATIENCE)?;
+    sleep(warmed_up.left());
+
+    let began_ns = now_ns();
+    let elapsed = || Duration::from_nanos(now_ns() - began_ns);
+    programs.iter_mut().try_for_each(Program::signal)?;
+    sleep(BEFORE_EVENT);
+    let event_at = elapsed();
+    let end = Deadline::after(AFTER_EVENT);
+    run.cause(scenario.event, leader)?;
+    sleep(end.left());
+    programs.iter_mut().chain(&mut run.newcomers).try_for_each(Program::signal)?;
+    let after = event_at..elapsed();
+
+    let [light, crowd] = programs.map(Program::report);
+    let newcomers = run.newcomers.take().map_or(Ok(Report::default()), Program::report)?;
+    let mut figures = Figures::of(&light?, &crowd?, &after);
+    figures.errors += newcomers.errors as f64;
+    Ok(figures)
+}
+
+impl Run<'_> {
+    fn start(&self, role: Role) -> io::Result<Program> {
+        Program::start(role, &self.stage, self.version)
+    }
+
+    fn cause(&mut self, event: Event, leader: u64) -> io::Result<()> {
+        let pause = self.stage.shortest_ttl().mul_f64(PAUSE_SHARE);
+        let cluster = &mut self.stage.cluster;
+        match event {
+            Event::None => {}
+            Event::LeaderMoves => self.move_leader()?,
+            Event::LeaderDies => cluster.kill(leader)?,
+            Event::FollowerStops => {
+                let follower = cluster.ids().find(|id| *id != leader).expect("there are three");
+                cluster.signal(follower, Signal::STOP)?;
+            }
+            Event::Pause => {
+                cluster.ids().try_for_each(|id| cluster.signal(id, Signal::STOP))?;
+                sleep(pause);
+                cluster.ids().try_for_each(|id| cluster.signal(id, Signal::CONT))?;
+            }
+            Event::Restart => {
+                cluster.kill_all()?;
+                self.apart.beside_nodes(|| cluster.ids().try_for_each(|id| cluster.spawn(id)))?;
+            }
+            Event::MassDeath => self.doomed = None,
+            Event::Burst => {
+                let mut newcomers = self.start(Role::Newcomers)?;
+                newcomers.signal()?;
+                self.newcomers = Some(newcomers);
+            }
+        }
+        Ok(())
+    }
+
+    fn move_leader(&self) -> io::Result<()> {
+        let config = self.stage.operator()?;
+        let transfer = async {
+            Client::with_config(config).await?.admin().transfer_leader(ShardId(0), None).await
+        };
+        runtime::with_workers(1).block_on(transfer).map(drop).map_err(io::Error::other)
+    }
+}
+
+fn pids(cluster: &Cluster) -> Vec<u32> {
+    cluster.ids().filter_map(|id| cluster.pid(id)).collect()
+}
