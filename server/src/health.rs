@@ -3,11 +3,13 @@
 //! A `Monitor` on each core measures in rounds of about a quarter of a second. The one on core 0 also
 //! probes the links to all peers (`link`), and exchanges reports with them. From these `reports`
 //! follow the problems that operators see (`diagnosis`), and the commit times by which a leader
-//! decides to move (`raft::Placement`). The nodes also compare their settings (`agreement`).
+//! decides to move (`raft::Placement`). They also give the time by which each shard sizes its window
+//! (`commit_time`). The nodes also compare their settings (`agreement`).
 //!
 //! Unfinished work counts with its age. No guarantee depends on this module.
 
 mod agreement;
+mod commit_time;
 mod diagnosis;
 mod doubts;
 mod kind;

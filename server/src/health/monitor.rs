@@ -15,6 +15,7 @@ use openraft::AsyncRuntime;
 use rand::RngExt as _;
 
 use super::agreement::Agreement;
+use super::commit_time::CommitTime;
 use super::diagnosis::{diagnose, lost_majority, quarantine, refusal};
 use super::doubts::Doubts;
 use super::link::{Link, OVERDUE, SUSPECT_ROUNDS};
@@ -77,6 +78,7 @@ struct Knowledge {
     /// The other nodes' reports, each with the time at which it had its `age_ms`.
     reports: BTreeMap<NodeId, (MonoTime, NodeHealth)>,
     agreement: Agreement,
+    commit_time: CommitTime,
     doubts: Doubts,
     pauses: Series,
     syncs: Series,
@@ -208,12 +210,12 @@ impl<E: Env> Monitor<E> {
         }));
     }
 
-    /// Makes this node's report.
+    /// Makes this node's report, and tells the shards of all cores how long their commits should take.
     fn report(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
         let Vitals { pause, sync, unfinished_sync, .. } = health.worst_vitals(now);
         let links = known.links.iter_mut().map(|(peer, link)| link.end_round(*peer, now, margin));
-        known.own = Some(NodeHealth {
+        let own = NodeHealth {
             node: me,
             age_ms: 0,
             uptime_ms: millis(uptime),
@@ -224,7 +226,10 @@ impl<E: Env> Monitor<E> {
             sync_us: known.syncs.push(micros(sync)),
             unfinished_sync_ms: millis(unfinished_sync),
             links: links.collect(),
-        });
+        };
+        let others = known.reports.values().map(|(_, report)| report);
+        health.set_expected_commit(known.commit_time.push(&own, others, &health.voters()));
+        known.own = Some(own);
     }
 
     /// Makes the diagnosis of the cluster. Only core 0 has a report to begin with.

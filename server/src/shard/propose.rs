@@ -19,6 +19,7 @@ use openraft::AsyncRuntime;
 
 use super::proposer::{Entry, Moment};
 use super::slot::{Recipient, Slot};
+use super::window::Window;
 use super::{Origin, Shard};
 use crate::admin::{Counter, Distribution};
 use crate::env::{Clock, Env, MonoTime, within};
@@ -242,15 +243,19 @@ impl<E: Env> Shard<E> {
     /// Proposes the waiting commands as long as the shard exists. Runs as one task.
     pub async fn run_proposals(self: Rc<Self>) {
         loop {
-            self.work.until(|| self.proposer.borrow().is_ready()).await;
+            self.work.until(|| self.proposer.borrow().is_ready(self.window())).await;
             // Otherwise a light client exceeds the window, and would gain nothing by waiting.
-            if self.proposer.borrow().has_room() {
+            if self.proposer.borrow().has_room(self.window()) {
                 self.gather().await;
                 self.keep_pace().await;
             }
             self.group.until_entries_are_taken().await;
             self.propose_pending();
         }
+    }
+
+    fn window(&self) -> Window {
+        Window::new(self.metrics.health().expected_commit())
     }
 
     /// Waits until the pause after the last proposal is over.
@@ -283,7 +288,8 @@ impl<E: Env> Shard<E> {
         let taken = {
             let room = self.room_in_state();
             let state = &*self.state.borrow();
-            let moment = Moment { leadership, now, wall_ms: self.clock.wall_ms(), state, room };
+            let wall_ms = self.clock.wall_ms();
+            let moment = Moment { leadership, now, wall_ms, state, room, window: self.window() };
             let waited =
                 |time: Duration| self.metrics.record(Distribution::Queue, time.as_nanos() as u64);
             self.proposer.borrow_mut().take(moment, waited)

@@ -17,7 +17,7 @@ use super::admission::Room;
 use super::cost::{COMMAND, cost_of, size_of_command};
 use super::pending::{Pending, Queued};
 use super::slot::Slot;
-use super::window::{Flight, Users, Window};
+use super::window::Window;
 use crate::env::MonoTime;
 use crate::raft::{BATCH_LEN_MAX, EntryData, Leadership};
 
@@ -36,8 +36,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(2);
 
 /// The cost of a proposal that exceeds the window. A client counts as light with up to half of that.
 const OVERDRAFT: u64 = 24 * COMMAND;
-/// For this long after the commands of two clients have followed each other, the shard counts as shared.
-const SHARED_FOR: Duration = Duration::from_mins(1);
 
 /// The longest command that passes the input checks fits into an entry with room to spare.
 const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
@@ -70,6 +68,7 @@ pub(super) struct Moment<'a> {
     pub(super) wall_ms: u64,
     pub(super) state: &'a State,
     pub(super) room: Room,
+    pub(super) window: Window,
 }
 
 /// An entry to propose.
@@ -94,7 +93,7 @@ struct Proposal {
     /// One per command, in their order.
     slots: Vec<Slot>,
     bytes: usize,
-    flight: Flight,
+    cost: u64,
 }
 
 /// See the module.
@@ -102,14 +101,11 @@ struct Proposal {
 pub(super) struct Proposer {
     pending: Pending,
     last_serial: u64,
-    /// The identity and label of the last command from a client.
-    last_client: Option<(u64, u64)>,
-    shared_until: MonoTime,
     /// The commands of the next entry. Empty between calls, and kept for its memory.
     chosen: Vec<Queued>,
-    window: Window,
     in_flight: BTreeMap<u64, Proposal>,
     bytes_in_flight: usize,
+    cost_in_flight: u64,
     /// The proposal that exceeds the window for a light client.
     overdraft: Option<u64>,
     next_proposal: u64,
@@ -139,15 +135,19 @@ impl Proposer {
     }
 
     /// Returns whether commands wait, and may be proposed.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self, window: Window) -> bool {
         self.pending.len() > 0
             && may_propose(self.in_flight.len(), self.bytes_in_flight)
-            && (self.has_room() || self.may_overdraw())
+            && (self.has_room(window) || self.may_overdraw())
     }
 
     /// Returns whether the window has room for a proposal.
-    pub(super) fn has_room(&self) -> bool {
-        self.window.room(self.pending.cost()) > 0
+    pub(super) fn has_room(&self, window: Window) -> bool {
+        self.room_in(window) > 0
+    }
+
+    fn room_in(&self, window: Window) -> u64 {
+        window.room(self.cost_in_flight, self.pending.cost())
     }
 
     fn may_overdraw(&self) -> bool {
@@ -175,13 +175,6 @@ impl Proposer {
     ) -> Vec<Slot> {
         let size = size_of_command(&command);
         let cost = cost_of(&command, size, state);
-        if let Some(sender) = slot.sender {
-            let client = (sender.identity, sender.label);
-            if self.last_client.is_some_and(|last| last != client) {
-                self.shared_until = now.after(SHARED_FOR);
-            }
-            self.last_client = Some(client);
-        }
         self.last_serial += 1;
         self.pending
             .push(Queued { command, slot, size, since: now, serial: self.last_serial }, cost)
@@ -193,8 +186,8 @@ impl Proposer {
         let mut taken = Taken::default();
         let proposal = self.next_proposal;
         self.offsets.retain(|_, user| self.in_flight.contains_key(user));
-        let overdraws = !self.has_room() && self.may_overdraw();
-        let budget = if overdraws { OVERDRAFT } else { self.window.room(self.pending.cost()) };
+        let overdraws = !self.has_room(moment.window) && self.may_overdraw();
+        let budget = if overdraws { OVERDRAFT } else { self.room_in(moment.window) };
         let mut cost = 0;
         let mut bytes = HEADER_LEN_MAX;
         while cost < budget && self.chosen.len() < BATCH_COMMANDS_MAX {
@@ -241,23 +234,22 @@ impl Proposer {
         }
         let data = EntryData::from(writer.finish());
         let bytes = data.bytes().len();
-        let users = if moment.now < self.shared_until { Users::Several } else { Users::One };
-        let flight = self.window.begin(cost, self.pending.len() > 0, users);
         let proposal = self.next_proposal;
         self.next_proposal += 1;
-        self.in_flight.insert(proposal, Proposal { slots, bytes, flight });
+        self.in_flight.insert(proposal, Proposal { slots, bytes, cost });
         self.bytes_in_flight += bytes;
+        self.cost_in_flight += cost;
         self.proposed_at = moment.now;
         Entry { proposal, data, commands }
     }
 
     /// Ends a proposal, and returns its slots. `took` is the time of its commit, unless it has failed.
     pub(super) fn end(&mut self, proposal: u64, took: Option<Duration>) -> Vec<Slot> {
-        let Proposal { slots, bytes, flight } =
+        let Proposal { slots, bytes, cost } =
             self.in_flight.remove(&proposal).expect("a proposal ends once");
         self.bytes_in_flight -= bytes;
+        self.cost_in_flight -= cost;
         self.overdraft.take_if(|overdraft| *overdraft == proposal);
-        self.window.end(flight, took);
         if let Some(took) = took {
             self.commit_time = usual_commit(self.commit_time, took);
         }
@@ -319,18 +311,16 @@ mod tests {
 
     fn take(proposer: &mut Proposer) -> Taken {
         let state = &State::new(ShardId(0));
+        let window = Window::new(Duration::from_secs(1));
+        let room = Room::Enough;
         let moment =
-            Moment { leadership: LEADS, now: MonoTime(0), wall_ms: 0, state, room: Room::Enough };
+            Moment { leadership: LEADS, now: MonoTime(0), wall_ms: 0, state, room, window };
         proposer.take(moment, |_| {})
     }
 
     #[test]
     fn an_entry_never_exceeds_what_the_log_takes() {
         let mut proposer = Proposer::default();
-        // A slow commit opens the window.
-        push(&mut proposer, acquire(0), slot(None));
-        let first = take(&mut proposer).entry.unwrap();
-        proposer.end(first.proposal, Some(Duration::from_secs(1)));
         for _ in 0..200 {
             push(&mut proposer, acquire(VALUE_LEN_MAX), slot(None));
         }
