@@ -36,7 +36,7 @@ pub use self::file::{NODE_PREFIX, Permissions, SINCE_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::in_use::{InUse, Presence, merge as merge_credentials};
-pub use self::pass::{Local, Pass, Shown, number_of};
+pub use self::pass::{Label, Local, Pass, Shown, number_of};
 pub use self::quota::Seat;
 use self::quota::{REFILL_MS, Seats, Upkeep};
 pub use self::usage::{Resource, Usage};

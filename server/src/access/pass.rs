@@ -30,8 +30,8 @@ pub struct Local {
     pub identity: u64,
     /// Different for each connection.
     pub id: u64,
-    /// `number_of` the label of its first command.
-    pub label: OnceLock<u64>,
+    /// The label of its first command.
+    pub label: OnceLock<Label>,
     holds_until: AtomicU64,
 }
 
@@ -49,6 +49,23 @@ impl Local {
     /// Extends that time to at least `until`.
     pub fn extend_holding(&self, until: MonoTime) {
         self.holds_until.fetch_max(until.0, Ordering::Relaxed);
+    }
+}
+
+/// Who a client says that it is. The numbers stand for names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Label {
+    /// The same for all processes of one program.
+    pub program: u64,
+    /// The whole label.
+    pub process: u64,
+}
+
+impl Label {
+    /// Reads a label of the form `PROGRAM@HOST:PROCESS-ID`. One without an `@` is a program by itself.
+    pub fn of(text: &str) -> Self {
+        let program = text.split_once('@').map_or(text, |(program, _)| program);
+        Self { program: number_of(program), process: number_of(text) }
     }
 }
 

@@ -4,7 +4,7 @@
 //! `Fair<Identity, Fair<Client, Line<T>>>` serves all identities equally, and within each its clients.
 //!
 //! Each member has a *start*: the virtual time at which it is due. The member with the earliest start is
-//! served, and its start then grows by the cost of that item.
+//! served until it has spent `TURN` or has nothing left, and its start then grows by what it has spent.
 //!
 //! Invariants:
 //! - The items of one `Line` leave in the order in which they came.
@@ -131,11 +131,13 @@ struct Turn {
 
 struct Member<Q> {
     turn: Turn,
+    /// The cost of the items that have left in this turn.
+    spent: u64,
     queue: Q,
 }
 
-/// Queues that take turns.
-pub(super) struct Fair<K, Q> {
+/// Queues that take turns. A turn ends with the item that brings its cost to `TURN`.
+pub(super) struct Fair<K, Q, const TURN: u64 = 1> {
     /// A member whose queue has run empty stays until its next turn. Otherwise a client that always has
     /// one command in flight would be a newcomer each time.
     members: BTreeMap<K, Member<Q>>,
@@ -146,16 +148,36 @@ pub(super) struct Fair<K, Q> {
     cost: u64,
 }
 
-impl<K, Q> Default for Fair<K, Q> {
+impl<K, Q, const TURN: u64> Default for Fair<K, Q, TURN> {
     fn default() -> Self {
         Self { members: BTreeMap::new(), order: BTreeMap::new(), time: 0, last_serial: 0, cost: 0 }
     }
 }
 
-impl<K: Copy + Ord, Q: Queue> Fair<K, Q> {
+impl<K: Copy + Ord, Q: Queue, const TURN: u64> Fair<K, Q, TURN> {
     /// Returns a member's queue, unless it is empty.
     pub(super) fn get(&self, key: K) -> Option<&Q> {
         self.members.get(&key).map(|member| &member.queue).filter(|queue| !queue.is_empty())
+    }
+
+    fn end_turn(&mut self, key: K) {
+        let count = self.members.len() as u64;
+        let member = self.members.get_mut(&key).expect("a turn belongs to a member");
+        self.order.remove(&member.turn);
+        let spent = std::mem::take(&mut member.spent);
+        if !member.turn.was_served {
+            // If newcomers did not advance the time, a steady stream of them would starve the others. And
+            // members that came together would stay due together, so a light one would wait for all their turns.
+            self.time += spent.div_ceil(count);
+        }
+        self.last_serial += 1;
+        member.turn = Turn { start: self.time + spent, was_served: true, serial: self.last_serial };
+        self.order.insert(member.turn, key);
+        if self.cost == 0 {
+            // Nobody waits, so nobody owes anything.
+            self.time = self.order.last_key_value().map_or(0, |(turn, _)| turn.start) + 1;
+        }
+        assert_eq!(self.members.len(), self.order.len(), "each member has one turn");
     }
 
     fn heaviest_key(&self) -> Option<K> {
@@ -163,7 +185,7 @@ impl<K: Copy + Ord, Q: Queue> Fair<K, Q> {
     }
 }
 
-impl<K: Copy + Ord, Q: Queue> Queue for Fair<K, Q> {
+impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
     type Path = (K, Q::Path);
     type Item = Q::Item;
 
@@ -176,7 +198,7 @@ impl<K: Copy + Ord, Q: Queue> Queue for Fair<K, Q> {
         let newcomer = Turn { start: self.time, was_served: false, serial: self.last_serial };
         let member = self.members.entry(key).or_insert_with(|| {
             self.order.insert(newcomer, key);
-            Member { turn: newcomer, queue: Q::default() }
+            Member { turn: newcomer, spent: 0, queue: Q::default() }
         });
         member.queue.push(rest, cost, item);
         self.cost += cost;
@@ -187,29 +209,20 @@ impl<K: Copy + Ord, Q: Queue> Queue for Fair<K, Q> {
             return None;
         }
         loop {
-            let first = self.order.first_entry().expect("a queue with items has members");
-            let key = *first.get();
+            let (_, &key) = self.order.first_key_value().expect("a queue with items has members");
             let member = self.members.get_mut(&key).expect("a turn belongs to a member");
             if member.queue.is_empty() {
-                first.remove();
+                self.order.pop_first();
                 self.members.remove(&key);
                 continue;
             }
             let (cost, item) = member.queue.pop_if(fits)?;
-            first.remove();
             self.cost -= cost;
-            // If newcomers did not advance the time, a steady stream of them would starve the others.
-            let is_newcomer = !member.turn.was_served;
-            self.time = self.time.max(member.turn.start) + u64::from(is_newcomer);
-            self.last_serial += 1;
-            member.turn =
-                Turn { start: self.time + cost, was_served: true, serial: self.last_serial };
-            self.order.insert(member.turn, key);
-            if self.cost == 0 {
-                // Nobody waits, so nobody owes anything.
-                self.time = self.order.last_key_value().map_or(0, |(turn, _)| turn.start) + 1;
+            member.spent += cost;
+            self.time = self.time.max(member.turn.start);
+            if member.spent >= TURN || member.queue.is_empty() {
+                self.end_turn(key);
             }
-            assert_eq!(self.members.len(), self.order.len(), "each member has one turn");
             return Some((cost, item));
         }
     }

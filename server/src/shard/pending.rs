@@ -2,12 +2,14 @@
 //! (docs/contributing/decisions/037-one-fair-queue.md).
 //!
 //! The leader's own commands, such as expiries, get as much as all clients together. Identities share the
-//! clients' half equally, and so do the clients of one identity, and the connections of one client. What one
-//! of them leaves unused goes to the others. A full queue refuses the newest commands of its heaviest user.
+//! clients' half equally, and so do the programs of one identity, the processes of one program, and the connections
+//! of one process. What one of them leaves unused goes to the others. A full queue refuses the newest commands of its
+//! heaviest user.
 
 use leasehold_protocol::command::Command;
 
 use super::admission::frees;
+use super::cost::COMMAND;
 use super::fair::{Fair, Line, Queue};
 use super::sender::Sender;
 use super::slot::Slot;
@@ -21,6 +23,8 @@ const RESERVE: usize = LEN_MAX / 4;
 const RESERVE_BYTES: usize = BYTES_MAX / 4;
 /// Finding the heaviest user takes a look at all of them, so it loses up to this many commands at once.
 const SHED_LEN: usize = 64;
+/// The cost of a turn. The commands of one turn share an entry, and so their answers share a packet.
+const TURN: u64 = 32 * COMMAND;
 
 /// A command in the queue.
 pub(super) struct Queued {
@@ -39,15 +43,17 @@ enum Side {
     Clients,
 }
 
-/// A client's commands by connection.
-type Connections = Fair<u64, Line<Queued>>;
-/// By side, identity and label.
-type Shares = Fair<Side, Fair<u64, Fair<u64, Connections>>>;
+/// One level of the queue.
+type Level<Q> = Fair<u64, Q, TURN>;
+/// The commands of a process, by connection.
+type Connections = Level<Line<Queued>>;
+/// By side, identity, program and process.
+type Shares = Fair<Side, Level<Level<Level<Connections>>>, TURN>;
 
 fn path_of(sender: Option<Sender>) -> <Shares as Queue>::Path {
     let side = if sender.is_some() { Side::Clients } else { Side::Leader };
     let Sender { identity, label, connection } = sender.unwrap_or_default();
-    (side, (identity, (label, (connection, ()))))
+    (side, (identity, (label.program, (label.process, (connection, ())))))
 }
 
 /// See the module.
@@ -119,8 +125,8 @@ impl Pending {
     }
 
     fn client(&self, sender: Option<Sender>) -> Option<&Connections> {
-        let (side, (identity, (label, _))) = path_of(sender);
-        self.shares.get(side)?.get(identity)?.get(label)
+        let (side, (identity, (program, (process, _)))) = path_of(sender);
+        self.shares.get(side)?.get(identity)?.get(program)?.get(process)
     }
 
     const fn exceeds(&self, len_max: usize, bytes_max: usize) -> bool {
@@ -146,8 +152,10 @@ mod tests {
     use leasehold_protocol::ids::{LeaseId, Secret};
 
     use super::*;
+    use crate::access::Label;
 
-    const BUSY: Sender = Sender { identity: 1, label: 1, connection: 1 };
+    const BUSY: Sender =
+        Sender { identity: 1, label: Label { program: 1, process: 1 }, connection: 1 };
     const LIGHT: Sender = Sender { connection: 2, ..BUSY };
 
     fn open() -> Command {

@@ -340,7 +340,7 @@ mod tests {
     fn the_commands_of_one_entry_are_in_the_order_of_their_arrival() {
         let mut proposer = Proposer::default();
         let senders =
-            [1, 1, 1, 2, 1, 3, 2].map(|label| Some(Sender { label, ..Sender::default() }));
+            [1, 1, 1, 2, 1, 3, 2].map(|identity| Some(Sender { identity, ..Sender::default() }));
         for sender in senders {
             push(&mut proposer, acquire(0), Slot { sender, ..slot(None) });
         }

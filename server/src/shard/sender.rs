@@ -1,14 +1,14 @@
 //! Finds out whose share of the fair queue a command uses.
 //!
-//! A client is known by its label, which by default names its process. So a program gains nothing by opening
-//! more connections. A connection keeps its first label, so that its commands stay in one line and in order.
+//! A client is known by its label, which by default names its program and its process. So a program gains
+//! nothing by more processes or connections. A connection keeps its first label, so that its commands stay in one line and in order.
 //! A node that forwards a command does not say from which connection it came, and so counts as the connection.
 
 use leasehold_core::State;
 use leasehold_protocol::command::Command;
 
 use super::Shard;
-use crate::access::number_of;
+use crate::access::{Label, number_of};
 use crate::env::{Clock, Env};
 use crate::reply::ReplyTo;
 
@@ -19,7 +19,7 @@ const BUSY_LEN: usize = 256;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sender {
     pub(super) identity: u64,
-    pub(super) label: u64,
+    pub(super) label: Label,
     pub(super) connection: u64,
 }
 
@@ -31,10 +31,11 @@ impl<E: Env> Shard<E> {
             let label = label_of(command, &state).unwrap_or_default();
             let identity = self.usage.owner(label);
             let identity = number_of(identity.as_ref().map_or("", |identity| &identity.name));
-            return Sender { identity, label: number_of(label), connection: pass.via.0 };
+            return Sender { identity, label: Label::of(label), connection: pass.via.0 };
         };
         // If its first command names no living session, the connection is a client by itself.
-        let first_label = || label_of(command, &state).map_or(connection.id, number_of);
+        let by_itself = Label { program: connection.id, process: connection.id };
+        let first_label = || label_of(command, &state).map_or(by_itself, Label::of);
         let label = *connection.label.get_or_init(first_label);
         Sender { identity: connection.identity, label, connection: connection.id }
     }
