@@ -418,11 +418,11 @@ impl Source {
         let provisional_seat = || {
             let could_get_room =
                 self.connections.taken(&identity) < self.connections_with_idle(&identity);
-            // An administrator must get in even as a new client.
-            let may_displace = arrival == Arrival::Return || identity.admin;
+            // A client that reconnects may hold a lock, and its broken connections may still look alive. An
+            // administrator must get in even as a new client.
+            let is_admitted = arrival == Arrival::Return || (identity.admin && could_get_room);
             let seats_max = max.max(PROVISIONAL_MIN);
-            (may_displace && could_get_room)
-                .then(|| self.provisional.take(&identity, 1, seats_max))?
+            is_admitted.then(|| self.provisional.take(&identity, 1, seats_max))?
         };
         let Some(seat) = seat.or_else(provisional_seat) else {
             identity.count(ByTenant::OverQuota, 1);

@@ -193,11 +193,9 @@ impl Connection {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
                 Some(ServerEvent::Request { id, mut request, len }) => {
-                    if let Err(error) = self.permit(&mut request) {
+                    let permitted = self.permit(&mut request);
+                    if let Err(error) = permitted.and_then(|()| self.keep_place_for(&request)) {
                         self.reply(id.0, &Reply::Error(error));
-                        continue;
-                    }
-                    if !self.keep_place_for(&request) {
                         continue;
                     }
                     if let Some(asked) = self.front.asked(&request) {

@@ -6,10 +6,14 @@
 //!
 //! | No place | Who is admitted | Who makes room |
 //! |---|---|---|
-//! | on the core | an administrator, a client that reconnects, and anybody for whom somebody can make room | the identity with the most connections, idle ones first |
+//! | on the core | an administrator, a client that reconnects, and anybody for whom somebody can make room | an idle connection of the identity with the most; for an administrator, also one in use |
 //! | in a quota | a client that reconnects | an idle connection of the same identity |
 //!
-//! If nobody can make room, a provisional connection still keeps locks alive and releases them. So an eviction costs no lock.
+//! Invariant: the connection of a holder or a waiter never makes room. It would return as a provisional one, and a
+//! core has only a few of those at a time (`guests`).
+//!
+//! If nobody can make room, a provisional connection still keeps locks alive and releases them, and that of an
+//! administrator does everything. Other requests are refused one by one, because a renewal may follow them.
 //!
 //! A connection is *idle* if it has no lock, wait or watch, and has asked for nothing lately. That of a dead
 //! client becomes idle too, because it renews nothing.
@@ -46,21 +50,21 @@ struct Tenant {
 pub(super) struct Tenants(RefCell<BTreeMap<u64, Tenant>>);
 
 impl Tenants {
-    /// Returns the connection that would make room for a client of this identity.
-    fn victim(&self, identity: u64, is_admin: bool) -> Option<u64> {
+    /// Returns the idle connection that would make room for a client of this identity.
+    fn idle_victim(&self, identity: u64, is_admin: bool) -> Option<u64> {
         let tenants = self.0.borrow();
         let own = tenants.get(&identity).map_or(0, |tenant| tenant.placed.len());
-        let size = |tenant: &&Tenant| tenant.placed.len();
         let with_idle = tenants.values().filter(|tenant| !tenant.idle.is_empty());
-        if let Some(tenant) = with_idle.max_by_key(size)
-            && (is_admin || tenant.placed.len() >= own)
-        {
-            return tenant.idle.first().copied();
-        }
-        // With a smaller difference, two identities would take a place from each other in turn.
-        let largest = tenants.values().max_by_key(size)?;
-        let must_yield = is_admin || largest.placed.len() > own + 1;
-        largest.placed.last().copied().filter(|_| must_yield)
+        let largest = with_idle.max_by_key(|tenant| tenant.placed.len())?;
+        let must_yield = is_admin || largest.placed.len() >= own;
+        if must_yield { largest.idle.first().copied() } else { None }
+    }
+
+    /// Returns the newest connection of the largest identity for which `may_go` is true.
+    fn victim_in_use(&self, may_go: impl Fn(&u64) -> bool) -> Option<u64> {
+        let tenants = self.0.borrow();
+        let largest = tenants.values().max_by_key(|tenant| tenant.placed.len())?;
+        largest.placed.iter().copied().rfind(may_go)
     }
 
     fn set_idle(&self, identity: u64, id: u64, is_idle: bool) {
@@ -114,29 +118,31 @@ impl Connection {
             || self.guest.could_take_place()
             || self.all.victim_for(self).is_some();
         self.tenancy.is_provisional.set(true);
-        let is_admitted = if self.is_admin() { self.settle() } else { may_get_place };
+        if self.is_admin() {
+            self.settle();
+        }
+        let is_admitted = may_get_place || self.needs_no_place();
         if is_admitted { Ok(()) } else { Err(self.no_room()) }
     }
 
-    /// Must be called for each request. Returns false if the connection has ended for lack of a place.
-    pub(super) fn keep_place_for(&self, request: &Request) -> bool {
+    /// Must be called for each request. Returns its refusal if the connection lacks the place for it.
+    pub(super) fn keep_place_for(&self, request: &Request) -> Result<(), ErrorReply> {
         // Its reply will show whether it keeps a lock.
         if matches!(request, Request::Renew(_)) {
-            return true;
+            return Ok(());
+        }
+        let has_place = !self.tenancy.is_provisional.get() || self.settle();
+        if !has_place && !is_urgent(request) && !self.needs_no_place() {
+            return Err(self.no_room_for_request());
         }
         self.note_use();
-        if self.tenancy.is_provisional.get() && !self.settle() && !is_urgent(request) {
-            let refusal = self.no_room();
-            self.conn.borrow_mut().refuse(refusal);
-            return false;
-        }
-        true
+        Ok(())
     }
 
     /// Returns the error to send in place of a reply, if that would only keep the empty sessions of a
     /// client without a place alive. Such a client would reconnect for ever.
     pub(super) fn veto(&self, reply: &Reply) -> Option<Reply> {
-        if !self.tenancy.is_provisional.get() {
+        if !self.tenancy.is_provisional.get() || self.needs_no_place() {
             return None;
         }
         let Reply::Renewed(renewed) = reply else { return None };
@@ -144,13 +150,12 @@ impl Connection {
         if is_probe {
             return None;
         }
-        if self.admission.holds_until() > self.tenancy.heard_at.get() {
+        if self.is_holder(self.tenancy.heard_at.get()) {
             // A holder gets its answer even if nobody can make room any more.
             self.settle();
             return None;
         }
-        let code = ErrorCode::BUSY;
-        Some(Reply::Error(ErrorReply::new(code, self.no_room().message)))
+        Some(Reply::Error(self.no_room_for_request()))
     }
 
     /// Notes whether the connection is idle, and ends it if it must make room. Called in each sweep.
@@ -160,7 +165,7 @@ impl Connection {
             let has_room = self.guest.has_place() || self.guest.could_take_place();
             if has_room && !self.is_over_quota() {
                 self.settle();
-            } else if is_idle {
+            } else if is_idle && !self.needs_no_place() {
                 self.evict();
             }
             return;
@@ -192,8 +197,12 @@ impl Connection {
     fn is_idle(&self, now: MonoTime) -> bool {
         let is_watching = !self.watching.is_empty()
             && now.since(self.tenancy.heard_at.get()) < WATCHER_SILENCE_MAX;
-        let is_used = now < self.tenancy.in_use_until.get() || now < self.admission.holds_until();
+        let is_used = now < self.tenancy.in_use_until.get() || self.is_holder(now);
         self.admission.is_admitted() && !is_watching && !is_used
+    }
+
+    fn is_holder(&self, now: MonoTime) -> bool {
+        now < self.admission.holds_until()
     }
 
     fn set_idle(&self, is_idle: bool) {
@@ -207,6 +216,11 @@ impl Connection {
 
     fn is_admin(&self) -> bool {
         self.principal.borrow().as_ref().is_some_and(|client| client.identity.admin)
+    }
+
+    /// An administrator must be served even if holders have all places.
+    fn needs_no_place(&self) -> bool {
+        self.is_admin() && !self.is_over_quota()
     }
 
     fn is_over_quota(&self) -> bool {
@@ -240,6 +254,10 @@ impl Connection {
         ErrorReply::new(code, code.text())
     }
 
+    fn no_room_for_request(&self) -> ErrorReply {
+        ErrorReply::new(ErrorCode::BUSY, self.no_room().message)
+    }
+
     fn evict(&self) {
         let refusal = self.no_room();
         self.conn.borrow_mut().refuse(refusal);
@@ -251,15 +269,20 @@ impl Connection {
 impl Connections {
     fn victim_for(&self, newcomer: &Connection) -> Option<Rc<Connection>> {
         let now = newcomer.tenancy.heard_at.get();
-        loop {
-            let id = self.tenants.victim(newcomer.admission.identity(), newcomer.is_admin())?;
-            let victim = Rc::clone(&self.live.borrow()[&id]);
-            let has_become_a_holder = victim.tenancy.was_idle.get() && !victim.is_idle(now);
-            if !has_become_a_holder {
-                return Some(victim);
+        let (identity, is_admin) = (newcomer.admission.identity(), newcomer.is_admin());
+        let live = self.live.borrow();
+        while let Some(id) = self.tenants.idle_victim(identity, is_admin) {
+            if live[&id].is_idle(now) {
+                return Some(Rc::clone(&live[&id]));
             }
-            victim.set_idle(false);
+            // It has become a holder since the last sweep.
+            live[&id].set_idle(false);
         }
+        if !is_admin {
+            return None;
+        }
+        let id = self.tenants.victim_in_use(|id| !live[id].is_holder(now))?;
+        Some(Rc::clone(&live[&id]))
     }
 }
 
@@ -270,22 +293,34 @@ mod tests {
     const LEAKING: u64 = 1;
     const SMALL: u64 = 2;
 
-    #[test]
-    fn the_largest_identity_makes_room_and_its_idle_connections_go_first() {
+    fn four_and_two() -> Tenants {
         let tenants = Tenants::default();
         (1..=4).for_each(|id| tenants.add(LEAKING, id));
         (5..=6).for_each(|id| tenants.add(SMALL, id));
-        assert_eq!(tenants.victim(LEAKING, false), None);
-        assert_eq!(tenants.victim(SMALL, false), Some(4));
-        assert_eq!(tenants.victim(LEAKING, true), Some(4));
+        tenants
+    }
+
+    #[test]
+    fn an_idle_connection_of_the_largest_identity_makes_room() {
+        let tenants = four_and_two();
+        let victims = || [LEAKING, SMALL].map(|identity| tenants.idle_victim(identity, false));
+        assert_eq!(victims(), [None; 2]);
 
         tenants.set_idle(SMALL, 5, true);
-        assert_eq!(tenants.victim(LEAKING, false), None, "it takes no place of a smaller one");
+        assert_eq!(victims(), [None, Some(5)], "it takes no place of a smaller one");
+        assert_eq!(tenants.idle_victim(LEAKING, true), Some(5));
         tenants.set_idle(LEAKING, 2, true);
-        assert_eq!([LEAKING, SMALL].map(|identity| tenants.victim(identity, false)), [Some(2); 2]);
+        assert_eq!(victims(), [Some(2); 2]);
 
         tenants.remove(LEAKING, 2);
         tenants.set_idle(SMALL, 5, false);
-        assert_eq!(tenants.victim(SMALL, false), None, "three and two are as equal as can be");
+        assert_eq!(victims(), [None; 2]);
+    }
+
+    #[test]
+    fn of_the_connections_in_use_the_newest_goes_that_may() {
+        let tenants = four_and_two();
+        assert_eq!(tenants.victim_in_use(|id| *id != 4), Some(3));
+        assert_eq!(tenants.victim_in_use(|_| false), None);
     }
 }
