@@ -15,7 +15,7 @@ use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT, CauseRequest, R
 use leasehold_protocol::shard::check_reason;
 use openraft::AsyncRuntime;
 
-use super::slot::Slot;
+use super::slot::{Recipient, Slot};
 use super::{Origin, Shard};
 use crate::env::Env;
 use crate::raft::Leadership;
@@ -86,17 +86,21 @@ impl<E: Env> Shard<E> {
         request: &AbandonRequest,
         to: ReplyTo,
     ) {
-        let (shard, lease) = (Rc::clone(self), request.lease);
+        let lease = request.lease;
         let cause = String::from_utf8_lossy(&request.cause).into_owned();
         let ending =
             if cause == CAUSE_RAN_OUT { Ending::Silence } else { Ending::Abandoned(cause) };
         self.announce(vec![(lease, ending)]);
-        let done = move |outcome| match outcome {
-            Ok(outcome) => to.outcome(outcome, NodeId(0)),
-            Err(code) => shard.fail(&to, code),
+        // In its client's own line, so that it does not overtake the releases that were sent before it.
+        let command = Command::Expire { lease };
+        let slot = Slot {
+            sender: Some(self.sender_of(&command, &to)),
+            recipient: Some(Recipient::Request { to, wait: None }),
+            under: Some(leadership),
+            deadline: self.deadline(request.timeout_ms),
+            seat: None,
         };
-        let slot = Slot::internal(Some(leadership), self.deadline(request.timeout_ms), done);
-        self.propose_end(lease, Command::Expire { lease }, slot);
+        self.push(command, slot);
     }
 
     /// Answers without a read-index round, because the answer is about the past.

@@ -1,4 +1,4 @@
-//! Paces the work that dead and departing clients leave behind, so that it delays no request for long.
+//! Paces the work that dead clients leave behind, so that it delays no request for long.
 //!
 //! Every node applies the log in order, so a request waits for all clean-up that was proposed before it.
 //! The leader therefore keeps such *chores* in a `backlog`, and proposes them in *steps* that take about a
@@ -9,7 +9,8 @@
 //! - A chore only ever makes something end later, which is always safe (G3).
 //! - The backlog decides no expiry. A silent lease is judged in its step, after a read-index round
 //!   (`attend`), and can be renewed until then.
-//! - A client's request is answered by its deadline, as in `slot`.
+//! - A client's own close or abandon is no chore. It waits behind that client's other commands, and for nobody else's.
+//! - An operator's request is answered by its deadline, as in `slot`.
 //! - The clean-up speeds up while clients take locks faster than it ends them.
 
 mod backlog;
@@ -44,9 +45,6 @@ const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// On slow links and disks, a step spends most of its time waiting. One more step may be under way for each
 /// such part of the usual commit time.
 const COMMIT_TIME_PER_STEP: Duration = Duration::from_millis(4);
-/// The same for each such time for which requests have been waiting. They have time limits, so a large close
-/// may delay others by a few steps rather than fail.
-const REQUEST_WAIT_PER_STEP: Duration = Duration::from_millis(250);
 const STEPS_UNDER_WAY_MAX: usize = 16;
 /// While the clean-up falls behind the grants, it does this many times as much at a time. The fair queue
 /// then gives it up to half of the log.
@@ -71,7 +69,7 @@ struct Proposal {
 pub(super) struct Cause {
     pub(super) demand: Demand,
     pub(super) source: Source,
-    /// Whether a client has asked for it, and waits for the answer.
+    /// Whether an operator has asked for it, and waits for the answer.
     pub(super) is_request: bool,
 }
 
@@ -82,7 +80,6 @@ pub(super) struct Cleanup {
     backlog: RefCell<Backlog<Chore>>,
     /// By how much the work that clients have created exceeds that of the steps, since the clean-up was last idle.
     debt: Cell<usize>,
-    has_requests_since: Cell<MonoTime>,
     under_way: Rc<UnderWay>,
     /// Whether the task of `run_steps` exists.
     is_running: Cell<bool>,
@@ -109,7 +106,7 @@ impl Drop for Step {
 }
 
 impl Cleanup {
-    /// Returns whether clients wait for chores of the backlog.
+    /// Returns whether operators wait for chores of the backlog.
     pub(super) fn has_requests(&self) -> bool {
         self.backlog.borrow().requests() > 0
     }
@@ -155,9 +152,6 @@ impl<E: Env> Shard<E> {
         if is_request && self.cleanup.backlog.borrow().requests() >= UNDER_WAY_MAX {
             return self.refuse(slot, ErrorCode::BUSY);
         }
-        if !self.cleanup.has_requests() {
-            self.cleanup.has_requests_since.set(self.clock.now());
-        }
         let place = Place { demand, source, work, deadline: is_request.then_some(slot.deadline) };
         let chore = Chore::Propose(Box::new(Proposal { command, slot }));
         self.cleanup.backlog.borrow_mut().push(blocker, place, chore);
@@ -202,12 +196,7 @@ impl<E: Env> Shard<E> {
     fn steps_allowed(&self) -> usize {
         let for_slow_commits =
             self.proposer.borrow().commit_time().div_duration_f32(COMMIT_TIME_PER_STEP);
-        let mut steps = (1 + for_slow_commits as usize) * self.cleanup.speed();
-        if self.cleanup.has_requests() {
-            let waited = self.clock.now().since(self.cleanup.has_requests_since.get());
-            steps += waited.div_duration_f32(REQUEST_WAIT_PER_STEP) as usize;
-        }
-        steps.min(STEPS_UNDER_WAY_MAX)
+        ((1 + for_slow_commits as usize) * self.cleanup.speed()).min(STEPS_UNDER_WAY_MAX)
     }
 
     fn has_room_for_step(&self) -> bool {

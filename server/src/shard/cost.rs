@@ -12,20 +12,23 @@ const KEY: u64 = 256;
 /// The cost of an ordinary acquire or release. The nodes need as long for it as for 400 bytes of a value.
 pub(super) const COMMAND: u64 = KEY + 144;
 
-/// The cost of ending a lease, and again of each of its keys. The clean-up limits its steps itself, so one of
-/// them fits into the smallest window. Several entries for a step would take several commits.
+/// The cost of a lease that the clean-up ends, and again of each of its keys. The clean-up limits its steps itself,
+/// so one of them fits into one proposal. Several entries for a step would take several commits.
 pub(super) const ENDING: u64 = 28;
 
 /// Returns the cost of a command of `size` bytes.
 ///
-/// The end of a lease costs less than the commands that filled it. So expiries keep up with any rate of
+/// The clean-up of a lease costs less than the commands that filled it. So expiries keep up with any rate of
 /// grants if they get an equal share.
-pub(super) fn cost_of(command: &Command, size: usize, state: &State) -> u64 {
+pub(super) fn cost_of(command: &Command, size: usize, is_from_client: bool, state: &State) -> u64 {
     let keys = match command {
         Command::AcquireAll { wants, .. } => wants.len(),
         Command::Close { lease, .. } | Command::Expire { lease } => {
-            let keys = state.lease(*lease).map_or(0, |lease| lease.claims_len());
-            return ENDING * (1 + keys as u64);
+            let lease_and_keys = 1 + state.lease(*lease).map_or(0, |lease| lease.claims_len());
+            if !is_from_client {
+                return ENDING * lease_and_keys as u64;
+            }
+            lease_and_keys
         }
         _ => 1,
     };

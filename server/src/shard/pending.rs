@@ -75,10 +75,6 @@ impl Pending {
         self.shares.cost()
     }
 
-    pub(super) fn has_commands_of(&self, sender: Sender) -> bool {
-        self.client(Some(sender)).is_some_and(|client| client.get(sender.connection).is_some())
-    }
-
     /// Returns the cost of the commands of the client that has joined the queue last.
     pub(super) fn cost_of_newcomer(&self) -> u64 {
         self.client(self.newcomer).map_or(0, Connections::cost)
@@ -181,8 +177,9 @@ mod tests {
                 assert_eq!(push(&mut pending, BUSY, open(), size), []);
             }
             assert_eq!(push(&mut pending, LIGHT, open(), size), [BUSY; SHED_LEN]);
-            assert!(pending.has_commands_of(LIGHT));
-            assert_eq!(pending.take_due(MonoTime(0)).len(), capacity + 1 - SHED_LEN);
+            let left = pending.take_due(MonoTime(0));
+            assert!(left.iter().any(|slot| slot.sender == Some(LIGHT)));
+            assert_eq!(left.len(), capacity + 1 - SHED_LEN);
             assert_eq!((pending.len, pending.bytes), (0, 0));
         }
     }

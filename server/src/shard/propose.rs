@@ -83,19 +83,8 @@ impl<E: Env> Shard<E> {
             if let Some(refusal) = self.refuse_lower_capacity(&request.command) {
                 return self.finish(slot, refusal, NodeId(0));
             }
-            match request.command {
-                // The clean-up would let it overtake the earlier commands of its client.
-                Command::Close { .. }
-                    if self.proposer.borrow().pending().has_commands_of(sender) =>
-                {
-                    self.push(request.command, slot);
-                }
-                Command::Close { lease, .. } => self.propose_end(lease, request.command, slot),
-                command => {
-                    self.cleanup.expect(&command);
-                    self.push_after_chores(leadership, command, slot);
-                }
-            }
+            self.cleanup.expect(&request.command);
+            self.push_after_chores(leadership, request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
         } else {

@@ -174,7 +174,7 @@ impl Proposer {
         now: MonoTime,
     ) -> Vec<Slot> {
         let size = size_of_command(&command);
-        let cost = cost_of(&command, size, state);
+        let cost = cost_of(&command, size, slot.sender.is_some(), state);
         self.last_serial += 1;
         self.pending
             .push(Queued { command, slot, size, since: now, serial: self.last_serial }, cost)

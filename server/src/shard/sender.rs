@@ -82,6 +82,8 @@ fn label_of<'a>(command: &'a Command, state: &'a State) -> Option<&'a str> {
         Command::ReleaseOwn { lease, secret, .. } | Command::Close { lease, secret } => {
             state.lease_of(*lease, secret)
         }
+        // An abandon, whose secret has been checked.
+        Command::Expire { lease } => state.lease(*lease),
         _ => None,
     };
     // Without the secret, nobody can use up the share of another's session.

@@ -66,7 +66,7 @@ pub(super) struct Place {
     pub(super) source: Source,
     /// In leases and keys.
     pub(super) work: usize,
-    /// When the client that has asked for the chore must have its answer.
+    /// When the operator who has asked for the chore must have its answer.
     pub(super) deadline: Option<MonoTime>,
 }
 

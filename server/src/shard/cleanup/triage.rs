@@ -17,7 +17,7 @@ use leasehold_protocol::ids::LeaseId;
 use openraft::AsyncRuntime;
 
 use super::backlog::{Place, Shares};
-use super::{Cause, Chore, Demand, STEP_PAUSE, STEP_WORK, Source};
+use super::{Chore, Demand, STEP_PAUSE, STEP_WORK, Source};
 use crate::env::{Clock, Env, give_way, within};
 use crate::lease::Due;
 use crate::raft::Leadership;
@@ -60,7 +60,7 @@ impl Triage {
 }
 
 impl<E: Env> Shard<E> {
-    /// Has a lease examined soon, because it may be silent or its client is leaving.
+    /// Has a lease examined soon, because it may be silent.
     pub(in crate::shard) fn triage(self: &Rc<Self>, lease: LeaseId) {
         let state = self.state.borrow();
         let Some(view) = state.lease(lease) else { return };
@@ -100,7 +100,7 @@ impl<E: Env> Shard<E> {
         triage.is_running.set(false);
     }
 
-    /// Adds or promotes the chores of a lease. Returns the work that this took.
+    /// Adds the chores of a lease. Returns the work that this took.
     fn examine(self: &Rc<Self>, lease: LeaseId) -> usize {
         let Some((ttl_ms, due)) = self.look_at(lease, self.clock.slow_now()) else { return 1 };
         let (blocker, backlog) = (Blocker::Lease(lease), &self.cleanup.backlog);
@@ -111,22 +111,16 @@ impl<E: Env> Shard<E> {
             self.wake_lease(lease, ends_at);
             self.start_steps();
         }
-        let has_run_out = due == Due::Now;
-        let has_chore = backlog.borrow().contains(blocker);
-        if !(has_run_out || has_chore) {
+        if due != Due::Now {
             return 1;
         }
         let state = self.state.borrow();
         let demands = state.contended_of(lease).map(|key| self.demand_at(key, blocker));
         let demand = demands.min().unwrap_or(Demand::Nobody);
         let work = self.work_of_lease(lease);
-        if has_run_out {
-            let place = Place { demand, source: self.source_of(lease), work, deadline: None };
-            backlog.borrow_mut().push(blocker, place, Chore::Expire(lease));
-            self.start_steps();
-        } else {
-            backlog.borrow_mut().promote(blocker, demand);
-        }
+        let place = Place { demand, source: self.source_of(lease), work, deadline: None };
+        backlog.borrow_mut().push(blocker, place, Chore::Expire(lease));
+        self.start_steps();
         work
     }
 
@@ -156,23 +150,6 @@ impl<E: Env> Shard<E> {
             let (ttl_ms, now) = (view.ttl_ms(), self.clock.slow_now());
             self.leases.borrow().remaining_ms(lease, ttl_ms, now) > ttl_ms / 2
         })
-    }
-
-    /// Proposes the end of a lease at its client's request.
-    pub(in crate::shard) fn propose_end(
-        self: &Rc<Self>,
-        lease: LeaseId,
-        command: Command,
-        slot: Slot,
-    ) {
-        let is_in_backlog = || self.cleanup.backlog.borrow().contains(Blocker::Lease(lease));
-        let was_in_backlog = is_in_backlog();
-        let cause =
-            Cause { demand: Demand::Nobody, source: self.source_of(lease), is_request: true };
-        self.propose_chore(Blocker::Lease(lease), cause, command, slot);
-        if !was_in_backlog && is_in_backlog() {
-            self.triage(lease);
-        }
     }
 
     /// Returns whether a key may be taken only because the clean-up has not reached it.
@@ -214,7 +191,7 @@ impl<E: Env> Shard<E> {
     }
 
     /// Proposes a command after the chores that free its keys, if it could otherwise be refused because of a
-    /// lease that has run out or was closed.
+    /// lease that has run out.
     pub(in crate::shard) fn push_after_chores(
         self: &Rc<Self>,
         leadership: Leadership,
