@@ -13,21 +13,17 @@ pub(crate) struct Apart {
 }
 
 impl Apart {
-    /// Also moves the nodes' processes to the first processor.
-    pub(crate) fn from_nodes(nodes: impl IntoIterator<Item = u32>) -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let allowed = sched_getaffinity(None)?;
         let mut cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
         let first = cpus.next().expect("this thread runs");
         let last = cpus.next_back().unwrap_or(first);
-        for pid in nodes {
-            pin_process(pid, first)?;
-        }
         pin_thread(None, last)?;
         Ok(Self { allowed, first, last })
     }
 
-    /// Runs `start` on the nodes' processor, so that the nodes that it starts stay there.
-    pub(crate) fn beside_nodes(&self, start: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    /// Runs `start` on the first processor, so that the nodes that it starts stay there.
+    pub(crate) fn beside_nodes<T>(&self, start: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         pin_thread(None, self.first)?;
         let started = start();
         pin_thread(None, self.last)?;
@@ -41,12 +37,13 @@ impl Drop for Apart {
     }
 }
 
-/// Runs `measure` apart from the nodes' processes.
+/// Moves the nodes' processes to the first processor, and runs `measure` on the last one.
 pub(crate) fn apart_from<T>(
     nodes: impl IntoIterator<Item = u32>,
     measure: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    let _apart = Apart::from_nodes(nodes)?;
+    let apart = Apart::new()?;
+    nodes.into_iter().try_for_each(|pid| pin_process(pid, apart.first))?;
     measure()
 }
 

@@ -124,7 +124,7 @@ impl Network {
         match &self.switch {
             Switch::Bridge(bridge) => bridge.run(|| {
                 let port = host.port();
-                let file = format!("/proc/{}/fd/{}", std::process::id(), namespace.0.as_raw_fd());
+                let file = namespace.path();
                 ip(&format!(
                     "link add {port} type veth peer name eth0 netns {file}\n\
                      link set {port} master switch up\n"
@@ -140,6 +140,20 @@ impl Network {
         ip(&format!("link set lo up\naddr add {}/16 dev eth0\nlink set eth0 up\n", host.ip()))?;
         drop(inside);
         self.hosts.insert(host, namespace);
+        Ok(())
+    }
+
+    /// Joins two hosts by a cable of their own, which no delay or fault affects. Its packets cost the router nothing.
+    pub fn join_directly(&self, one: Host, other: Host) -> io::Result<()> {
+        let (ours, theirs) = (other.port(), one.port());
+        let file = self.hosts[&other].path();
+        let cable = format!("link add {ours} type veth peer name {theirs} netns {file}\n");
+        self.hosts[&one].run(|| ip(&cable))?;
+        for (from, to) in [(one, other), (other, one)] {
+            let (port, from_ip, to_ip) = (to.port(), from.ip(), to.ip());
+            let route = format!("link set {port} up\nroute add {to_ip} dev {port} src {from_ip}\n");
+            self.hosts[&from].run(|| ip(&route))?;
+        }
         Ok(())
     }
 
@@ -340,6 +354,11 @@ impl Namespace {
         created.map_err(|error: io::Error| {
             io::Error::new(error.kind(), format!("a network namespace needs root: {error}"))
         })
+    }
+
+    /// Returns a path by which other programs can name the namespace.
+    fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
     fn enter(&self) -> io::Result<Inside> {

@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use clap::builder::RangedU64ValueParser;
 use leasehold_harness::process;
 use serde::Serialize;
 
@@ -43,6 +44,9 @@ pub struct Options {
     /// Chooses the scenarios of a usual run.
     #[arg(long, default_value_t = 0)]
     seed: u64,
+    /// The number of rounds in all of which a figure must be worse.
+    #[arg(long, default_value_t = ROUNDS, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    rounds: usize,
     /// Give both versions the old library, so that only the nodes differ.
     #[arg(long)]
     nodes_only: bool,
@@ -91,7 +95,7 @@ struct Round {
 pub struct Outcome {
     scenario: Scenario,
     rounds: Vec<Round>,
-    /// The figures that were worse in all of `ROUNDS` rounds.
+    /// The figures that were worse in all rounds.
     worse: Vec<Figure>,
     /// The prices that excuse a figure of the last round.
     paid: Vec<&'static Price>,
@@ -123,7 +127,7 @@ pub fn run(options: &Options) -> io::Result<Scorecard> {
         eprintln!("{number}/{} {scenario}", scenarios.len());
         let prices = prices::between(old.minor, new.minor, scenario);
         let measure = |index| measure_round(scenario, &new, &old, index, options.verbose);
-        let outcome = judge(scenario, &prices, measure)?;
+        let outcome = judge(scenario, &prices, options.rounds, measure)?;
         for figure in &outcome.worse {
             eprintln!("    worse: {}", figure.name());
         }
@@ -136,11 +140,12 @@ pub fn run(options: &Options) -> io::Result<Scorecard> {
 fn judge(
     scenario: Scenario,
     prices: &[&'static Price],
+    rounds_max: usize,
     mut measure: impl FnMut(usize) -> io::Result<Round>,
 ) -> io::Result<Outcome> {
     let worse = Figure::ALL.to_vec();
     let mut outcome = Outcome { scenario, rounds: Vec::new(), worse, paid: Vec::new() };
-    while !outcome.worse.is_empty() && outcome.rounds.len() < ROUNDS {
+    while !outcome.worse.is_empty() && outcome.rounds.len() < rounds_max {
         let round = measure(outcome.rounds.len())?;
         let (new, old) = (&round.new, &round.old);
         outcome.worse.retain(|figure| figure.is_worse(new, old, figure.tolerance()));
@@ -242,7 +247,7 @@ mod tests {
     /// Returns the worse figures, and the number of rounds that were measured.
     fn verdict(new: [Figures; ROUNDS], prices: &[&'static Price]) -> (Vec<Figure>, usize) {
         let measure = |index: usize| Ok(Round { new: new[index], old: USUAL });
-        let outcome = judge(Scenario::all()[0], prices, measure).unwrap();
+        let outcome = judge(Scenario::all()[0], prices, ROUNDS, measure).unwrap();
         (outcome.worse, outcome.rounds.len())
     }
 

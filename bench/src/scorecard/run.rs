@@ -1,6 +1,6 @@
 //! Runs one scenario once, on a new cluster of one version.
 //!
-//! The nodes share the first processor, and all programs the last.
+//! The nodes share the first processor with their links and disks, and all programs the last.
 
 use std::io;
 use std::thread::sleep;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold::Client;
 use leasehold_harness::clock::{Deadline, now_ns};
-use leasehold_harness::cluster::{Cluster, PATIENCE};
+use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::runtime;
 use leasehold_protocol::ids::ShardId;
 use leasehold_workload::{Report, Role};
@@ -39,8 +39,8 @@ struct Run<'a> {
 }
 
 pub(super) fn measure(scenario: Scenario, version: &Version) -> io::Result<Figures> {
-    let stage = Stage::start(scenario, version)?;
-    let apart = Apart::from_nodes(pids(&stage.cluster))?;
+    let apart = Apart::new()?;
+    let stage = apart.beside_nodes(|| Stage::start(scenario, version))?;
     let mut run = Run { version, doomed: None, newcomers: None, apart, stage };
     if scenario.event == Event::MassDeath {
         run.doomed = Some(run.start(Role::Doomed)?);
@@ -110,8 +110,4 @@ impl Run<'_> {
         };
         runtime::with_workers(1).block_on(transfer).map(drop).map_err(io::Error::other)
     }
-}
-
-fn pids(cluster: &Cluster) -> Vec<u32> {
-    cluster.ids().filter_map(|id| cluster.pid(id)).collect()
 }

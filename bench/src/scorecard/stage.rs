@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold::Config;
 use leasehold_harness::cluster::{Cluster, Place, Spec, token_hash};
 use leasehold_harness::keys::{CLIENT, Keys};
-use leasehold_harness::network::{Host, Hosts, Impaired, Impairment, Inside, Layout};
+use leasehold_harness::network::{Host, Inside, Layout};
 use leasehold_protocol::limits::{FAST_TTL_MS_MIN, TTL_MS_MIN};
 use leasehold_workload::Role;
 
@@ -17,8 +17,7 @@ use super::Version;
 use super::scenario::{Scenario, Setting};
 use crate::storage::disks::{Disks, Kind};
 
-/// The round trip from the clients to the nodes, where those have slow links.
-const CLIENT_ROUND_TRIP: Duration = Duration::from_micros(200);
+const CLIENT_HOST: Host = Host::Client(1);
 /// The connections of `Setting::Tenants` beyond those of the crowd.
 const SPARE_CONNECTIONS: usize = 20;
 /// The identities of that setting.
@@ -31,7 +30,6 @@ pub(super) struct Stage {
     setting: Setting,
     keys: Option<Keys>,
     _inside: Option<Inside>,
-    _delay: Option<Impaired>,
     // The nodes end before their disks are unmounted.
     pub(super) cluster: Cluster,
     _disks: Disks,
@@ -43,6 +41,7 @@ impl Stage {
         let setting = scenario.setting;
         let spec = spec(scenario)?;
         let keys = spec.keys.clone();
+        let has_hosts = spec.place != Place::Loopback;
         let kind = if setting == Setting::Disk2 { Kind::Network2 } else { Kind::Memory };
         let disks = Disks::new(kind, spec.nodes as usize)?;
         let mut cluster = Cluster::prepare(spec)?;
@@ -51,14 +50,15 @@ impl Stage {
         for identity in [CROWD, OTHERS, OPERATOR] {
             fs::write(token_file(&cluster, identity), token(identity))?;
         }
-        let (mut delay, mut inside) = (None, None);
-        if let Some(round_trip) = round_trip(setting) {
-            let impairment = Impairment { delay: round_trip / 2, ..Impairment::default() };
-            delay = Some(cluster.network().impair(Hosts::Nodes, Hosts::Nodes, impairment)?);
-            inside = Some(cluster.network().enter(Host::Client(1))?);
+        let mut inside = None;
+        if has_hosts {
+            // The clients are near all nodes.
+            let network = cluster.network();
+            cluster.ids().try_for_each(|id| network.join_directly(CLIENT_HOST, Host::Node(id)))?;
+            inside = Some(network.enter(CLIENT_HOST)?);
         }
         cluster.start_all()?;
-        Ok(Self { setting, keys, _inside: inside, _delay: delay, cluster, _disks: disks })
+        Ok(Self { setting, keys, _inside: inside, cluster, _disks: disks })
     }
 
     pub(super) fn shortest_ttl(&self) -> Duration {
@@ -92,10 +92,8 @@ fn spec(scenario: Scenario) -> io::Result<Spec> {
     let spec = Spec::with_default_timings();
     Ok(match scenario.setting {
         Setting::Loopback | Setting::Disk2 => spec,
-        Setting::Links2 | Setting::Links20 => {
-            let layout = Layout::Uniform(CLIENT_ROUND_TRIP);
-            Spec { place: Place::Routed { clients: 1, layout }, ..spec }
-        }
+        Setting::Links2 => Spec { place: with_round_trips(2), ..spec },
+        Setting::Links20 => Spec { place: with_round_trips(20), ..spec },
         Setting::Tls => {
             // With P-384, hundreds of clients would need seconds to connect from one core.
             let keys = Some(Keys::temporary_with(&spec.name, &["--key-type", "p256"])?);
@@ -115,13 +113,8 @@ fn spec(scenario: Scenario) -> io::Result<Spec> {
     })
 }
 
-/// Returns the round trip between the nodes, unless they are on loopback.
-const fn round_trip(setting: Setting) -> Option<Duration> {
-    match setting {
-        Setting::Links2 => Some(Duration::from_millis(2)),
-        Setting::Links20 => Some(Duration::from_millis(20)),
-        _ => None,
-    }
+const fn with_round_trips(ms: u64) -> Place {
+    Place::Routed { clients: 1, layout: Layout::Uniform(Duration::from_millis(ms)) }
 }
 
 fn token(identity: &str) -> String {
