@@ -1,9 +1,11 @@
-//! How long the links and disks need for a commit of this node, whatever its load. The shards size their windows
+//! How long the links and disks need for a commit of this node. The shards size their windows
 //! by that time (`shard::window`). Does no I/O.
 //!
-//! It must not grow with the load, or a window would widen itself. So the pauses of the nodes do not count, and
-//! neither does a round in which a probe or a sync had to wait. It does not depend on who leads, so a new leader
-//! knows it at once.
+//! It must not grow with the load, or a window would widen itself. But at a busy core, a probe and the end of a sync
+//! wait like everything else. So the nodes' pauses are subtracted from each measurement, down to the best one that
+//! there has been. And of the last rounds, only the best counts.
+//!
+//! The time does not depend on who leads, so a new leader knows it at once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,10 +20,30 @@ const ROUNDS: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct CommitTime {
-    /// The last sync that each node has reported. A round of an idle node has none.
-    syncs: BTreeMap<NodeId, Duration>,
+    voters: BTreeMap<NodeId, Voter>,
     /// The times of the last rounds, the oldest first.
     rounds: VecDeque<Duration>,
+}
+
+/// What a node has reported of itself.
+#[derive(Clone, Copy, Debug, Default)]
+struct Voter {
+    pause: Duration,
+    /// Of its last round that had any. That of an idle node has none.
+    sync: Option<Duration>,
+    quickest_sync: Option<Duration>,
+}
+
+impl Voter {
+    fn learn(&mut self, report: &NodeHealth) {
+        self.pause = from_micros(report.pause_us.latest.max(report.pause_us.typical));
+        let measured = from_micros(report.sync_us.latest);
+        if !measured.is_zero() {
+            let quickest = self.quickest_sync.map_or(measured, |quickest| quickest.min(measured));
+            self.quickest_sync = Some(quickest);
+            self.sync = Some(measured.saturating_sub(self.pause).max(quickest));
+        }
+    }
 }
 
 impl CommitTime {
@@ -32,8 +54,10 @@ impl CommitTime {
         others: impl Iterator<Item = &'a NodeHealth>,
         voters: &BTreeSet<BTreeSet<NodeId>>,
     ) -> Duration {
-        for report in others.chain([own]).filter(|report| report.sync_us.latest > 0) {
-            self.syncs.insert(report.node, from_micros(report.sync_us.latest));
+        self.voters
+            .retain(|node, _| own.links.iter().any(|link| link.peer == *node) || *node == own.node);
+        for report in others.chain([own]) {
+            self.voters.entry(report.node).or_default().learn(report);
         }
         self.rounds.extend(voters.iter().filter_map(|set| self.of_majority(own, set)).max());
         if self.rounds.len() > ROUNDS {
@@ -44,20 +68,24 @@ impl CommitTime {
 
     /// Returns the time until the quickest majority of the voters has stored an entry.
     fn of_majority(&self, own: &NodeHealth, voters: &BTreeSet<NodeId>) -> Option<Duration> {
-        let own_sync = self.syncs.get(&own.node).copied().unwrap_or_default();
-        let stored = |voter: &NodeId| {
-            if *voter == own.node {
-                return Some(own_sync);
-            }
-            // An unanswered probe counts with its age, so a dead voter is not among the quickest.
-            let link = own.links.iter().find(|link| link.peer == *voter)?;
-            // A voter that has not reported a sync yet probably has the same kind of disk.
-            let sync = self.syncs.get(voter).copied().unwrap_or(own_sync);
-            Some(from_micros(link.round_trip_us.latest) + sync)
-        };
-        let mut times: Vec<_> = voters.iter().filter_map(stored).collect();
+        let mut times: Vec<_> =
+            voters.iter().filter_map(|node| self.of_voter(own, *node)).collect();
         times.sort_unstable();
         times.get(voters.len() / 2).copied()
+    }
+
+    fn of_voter(&self, own: &NodeHealth, node: NodeId) -> Option<Duration> {
+        let me = self.voters[&own.node];
+        let voter = self.voters.get(&node).copied().unwrap_or_default();
+        // A voter that has not reported a sync yet probably has the same kind of disk.
+        let sync = voter.sync.or(me.sync).unwrap_or_default();
+        if node == own.node {
+            return Some(sync);
+        }
+        // An unanswered probe counts with its age, so a dead voter is not among the quickest.
+        let link = own.links.iter().find(|link| link.peer == node)?;
+        let on_link = from_micros(link.round_trip_us.latest).saturating_sub(me.pause + voter.pause);
+        Some(on_link.max(from_micros(link.baseline_us.unwrap_or(0))) + sync)
     }
 }
 
@@ -79,17 +107,19 @@ mod tests {
         reports
     }
 
+    /// Returns the time after each of so many equal rounds.
+    fn push_rounds(time: &mut CommitTime, reports: &[NodeHealth]) -> [u128; ROUNDS] {
+        [(); ROUNDS].map(|()| push(time, reports))
+    }
+
     #[test]
     fn the_first_round_gives_the_time_of_the_quickest_majority() {
         let mut slow_followers = healthy(3);
         slow_followers[1..].iter_mut().for_each(|report| report.sync_us = steady(8_000));
-        let mut pausing = healthy(3);
-        pausing[0].pause_us = steady(30_000);
         let cases = [
             ("a single node", healthy(1), 500),
             ("one near follower", with_round_trips(40_000, 2_000), 2_500),
             ("followers with slow disks", slow_followers, 9_000),
-            ("a busy node", pausing, 1_500),
         ];
         for (name, reports, expected_us) in cases {
             assert_eq!(push(&mut CommitTime::default(), &reports), expected_us, "{name}");
@@ -99,9 +129,24 @@ mod tests {
     #[test]
     fn a_slower_link_counts_when_it_has_lasted_and_a_faster_one_at_once() {
         let mut time = CommitTime::default();
-        let times = [1_000, 20_000, 20_000, 20_000, 20_000, 1_000]
-            .map(|round_trip_us| push(&mut time, &with_round_trips(round_trip_us, 40_000)));
-        assert_eq!(times, [1_500, 1_500, 1_500, 1_500, 20_500, 1_500]);
+        push(&mut time, &healthy(3));
+        let slower = with_round_trips(20_000, 40_000);
+        assert_eq!(push_rounds(&mut time, &slower), [1_500, 1_500, 1_500, 20_500]);
+        assert_eq!(push(&mut time, &healthy(3)), 1_500);
+    }
+
+    #[test]
+    fn what_waits_for_busy_nodes_is_no_slower_link_or_disk() {
+        for pause_us in [3_000, 30_000] {
+            let mut time = CommitTime::default();
+            push(&mut time, &healthy(3));
+            let mut busy = with_round_trips(7_000, 7_000);
+            for report in &mut busy {
+                report.pause_us = steady(pause_us);
+                report.sync_us = steady(3_500);
+            }
+            assert_eq!(push_rounds(&mut time, &busy), [1_500; ROUNDS], "{pause_us}");
+        }
     }
 
     #[test]
@@ -110,6 +155,6 @@ mod tests {
         let mut reports = healthy(3);
         push(&mut time, &reports);
         reports.iter_mut().for_each(|report| report.sync_us = steady(0));
-        assert_eq!([(); 2 * ROUNDS].map(|()| push(&mut time, &reports)), [1_500; 2 * ROUNDS]);
+        assert_eq!(push_rounds(&mut time, &reports), [1_500; ROUNDS]);
     }
 }

@@ -8,13 +8,16 @@ use leasehold_protocol::member::MemberCommand;
 use leasehold_protocol::peer::MemberEntry;
 
 /// The cost of changing one key, in addition to the command's bytes.
-const KEY: u64 = 256;
-/// The cost of an ordinary acquire or release. The nodes need as long for it as for 400 bytes of a value.
+const KEY: u64 = 160;
+/// The cost of an ordinary acquire or release. The nodes need as long for it as for 300 bytes of a value.
 pub(super) const COMMAND: u64 = KEY + 144;
+
+/// The cost of the packets to and from a connection, which its waiting commands share.
+pub(super) const PACKETS: u64 = 2 * COMMAND;
 
 /// The cost of a lease that the clean-up ends, and again of each of its keys. The clean-up limits its steps itself,
 /// so one of them fits into one proposal. Several entries for a step would take several commits.
-pub(super) const ENDING: u64 = 28;
+pub(super) const ENDING: u64 = 21;
 
 /// Returns the cost of a command of `size` bytes.
 ///

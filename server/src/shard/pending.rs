@@ -9,7 +9,7 @@
 use leasehold_protocol::command::Command;
 
 use super::admission::frees;
-use super::cost::COMMAND;
+use super::cost::{COMMAND, PACKETS};
 use super::fair::{Fair, Line, Queue};
 use super::sender::Sender;
 use super::slot::Slot;
@@ -89,12 +89,18 @@ impl Pending {
     /// include this one.
     pub(super) fn push(&mut self, queued: Queued, cost: u64) -> Vec<Slot> {
         let may_use_reserve = frees(&queued.command);
-        if self.client(queued.slot.sender).is_none() {
-            self.newcomer = queued.slot.sender;
+        let sender = queued.slot.sender;
+        let client = self.client(sender);
+        let is_first_of_connection = sender.is_some_and(|sender| {
+            client.and_then(|client| client.get(sender.connection)).is_none()
+        });
+        let cost = if is_first_of_connection { cost + PACKETS } else { cost };
+        if client.is_none() {
+            self.newcomer = sender;
         }
         self.len += 1;
         self.bytes += queued.size;
-        self.shares.push(path_of(queued.slot.sender), cost, queued);
+        self.shares.push(path_of(sender), cost, queued);
         let mut refused = Vec::new();
         if !may_use_reserve && self.exceeds(LEN_MAX, BYTES_MAX) {
             refused = self.shed(|queued| !frees(&queued.command));
@@ -182,6 +188,15 @@ mod tests {
             assert_eq!(left.len(), capacity + 1 - SHED_LEN);
             assert_eq!((pending.len, pending.bytes), (0, 0));
         }
+    }
+
+    #[test]
+    fn the_waiting_commands_of_a_connection_pay_for_its_packets_once() {
+        let mut pending = Pending::default();
+        for sender in [BUSY, BUSY, BUSY, LIGHT] {
+            push(&mut pending, sender, open(), 100);
+        }
+        assert_eq!(pending.cost(), 4 * 100 + 2 * PACKETS);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! A program that leaks connections locks out neither an administrator, nor another tenant, nor a holder
-//! that reconnects.
+//! that reconnects. And no holder's connection makes room for anybody.
 
 use std::io;
 
@@ -7,6 +7,7 @@ use leasehold_harness::bare::{self, LIMIT, Lease, until};
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::process;
 use leasehold_harness::wire::{Wire, refusal};
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ClusterId;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
@@ -109,31 +110,47 @@ fn an_idle_connection_makes_room_for_a_holder_but_not_for_an_empty_session() {
 }
 
 #[test]
-fn a_holder_renews_although_nobody_can_make_room() {
+fn a_holder_renews_although_nobody_can_make_room_and_its_other_requests_are_refused() {
     let _slot = process::beside_others();
-    let node = Node::start(1, "");
-    let [holder, _] = node.sessions("leaky");
-    let mut other = [bare::occupy(node.enter("leaky"))];
-    let reply = node.reconnect("leaky").call(&holder.renew(), LIMIT).expect("an answer");
-    assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
-    assert_eq!(count_served(&mut other), 1);
+    for (places, rules) in [(1, ""), (100, "connections = 1")] {
+        let node = Node::start(places, rules);
+        let [holder, _] = node.sessions("leaky");
+        // It stands for a connection of the same client that has broken unnoticed.
+        let mut other = [bare::occupy(node.enter("leaky"))];
+        let mut returned = node.reconnect("leaky");
+        let reply = returned.call(&bare::list("k"), LIMIT).expect("an answer");
+        assert!(
+            matches!(&reply, Reply::Error(error) if error.code == ErrorCode::BUSY),
+            "{reply:?}"
+        );
+        let reply = returned.call(&holder.renew(), LIMIT).expect("an answer");
+        assert!(matches!(reply, Reply::Renewed(_)), "{rules}: {reply:?}");
+        assert_eq!(count_served(&mut other), 1);
+    }
 }
 
 #[test]
-fn an_identity_that_uses_all_places_yields_to_another_and_to_an_administrator() {
+fn holders_keep_all_places_and_administrators_are_served_without_one() {
     let _slot = process::beside_others();
     let node = Node::start(PLACES, "");
-    let occupy = |name| node.connect(name).map(bare::occupy);
-    let mut leaked: Vec<_> = (0..PLACES).map(|_| bare::occupy(node.enter("leaky"))).collect();
-    let is_refused = |name| {
-        node.connect(name).is_err_and(|error| error.to_string().contains("too_many_connections"))
-    };
-    assert!(is_refused("leaky"));
-    let mut tidy: Vec<_> = (0..PLACES / 2).map(|_| occupy("tidy").expect("its share")).collect();
-    assert!(is_refused("tidy") && is_refused("leaky"));
-    assert_eq!([&mut leaked[..], &mut tidy].map(count_served), [PLACES / 2; 2]);
-    // Even more of them than its share.
-    let _admins: Vec<_> = (0..PLACES).map(|_| occupy("ops").expect("an administrator")).collect();
+    let mut holders: Vec<_> = (0..PLACES).map(|_| bare::occupy(node.enter("leaky"))).collect();
+    for name in ["leaky", "tidy"] {
+        let refused = node.connect(name).expect_err("no room").to_string();
+        assert!(refused.contains("too_many_connections"), "{refused}");
+    }
+    let mut admins: Vec<_> = (0..PLACES).map(|_| bare::occupy(node.enter("ops"))).collect();
+    assert_eq!([&mut holders[..], &mut admins].map(count_served), [PLACES; 2]);
+}
+
+#[test]
+fn an_administrator_replaces_a_connection_that_holds_nothing() {
+    let _slot = process::beside_others();
+    let node = Node::start(2, "");
+    let mut reader = [node.enter("leaky")];
+    let mut holder = [bare::occupy(node.enter("leaky"))];
+    bare::call(&mut reader[0], &bare::list("k"));
+    let mut admin = [node.enter("ops")];
+    assert_eq!([&mut reader[..], &mut holder, &mut admin].map(count_served), [0, 1, 1]);
 }
 
 #[test]

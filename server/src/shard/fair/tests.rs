@@ -6,6 +6,8 @@ use rand::{Rng, SeedableRng};
 use super::*;
 
 const COST_MAX: u64 = 4_000;
+/// A turn for 32 items of the usual cost.
+const LONG: u64 = 32 * 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Item {
@@ -15,12 +17,12 @@ struct Item {
 }
 
 #[derive(Default)]
-struct Shared {
-    queue: Fair<u64, Fair<u64, Line<Item>>>,
+struct Shared<const TURN: u64> {
+    queue: Fair<u64, Fair<u64, Line<Item>, TURN>, TURN>,
     pushed: u64,
 }
 
-impl Shared {
+impl<const TURN: u64> Shared<TURN> {
     fn push(&mut self, identity: u64, client: u64, cost: u64) -> Item {
         self.pushed += 1;
         let item = Item { identity, client, number: self.pushed };
@@ -47,7 +49,7 @@ fn any_cost(random: &mut SmallRng) -> u64 {
 }
 
 /// Runs random operations beside a plain list of each client's items.
-fn random_history(random: &mut SmallRng) -> Shared {
+fn random_history<const TURN: u64>(random: &mut SmallRng) -> Shared<TURN> {
     let mut shared = Shared::default();
     let mut model: BTreeMap<(u64, u64), Vec<(Item, u64)>> = BTreeMap::new();
     for _ in 0..random.next_u64() % 600 {
@@ -87,10 +89,15 @@ fn random_history(random: &mut SmallRng) -> Shared {
 
 #[test]
 fn after_any_history_identities_get_equal_shares_and_so_do_their_clients() {
+    check_equal_shares::<1>();
+    check_equal_shares::<LONG>();
+}
+
+fn check_equal_shares<const TURN: u64>() {
     let spread = |costs: Vec<u64>| costs.iter().max().unwrap() - costs.iter().min().unwrap();
     for seed in 0..100 {
         let mut random = SmallRng::seed_from_u64(seed);
-        let mut shared = random_history(&mut random);
+        let mut shared = random_history::<TURN>(&mut random);
         // Identity 0 has one client, and identity 2 has three.
         let clients = [(0, 0), (1, 0), (1, 1), (2, 0), (2, 1), (2, 2)];
         shared.queue.extract(&|item| item.client > item.identity, &mut Vec::new());
@@ -105,10 +112,10 @@ fn after_any_history_identities_get_equal_shares_and_so_do_their_clients() {
             served[item.identity as usize][item.client as usize] += cost;
         }
         let by_identity = served.iter().map(|clients| clients.iter().sum()).collect();
-        assert!(spread(by_identity) <= 2 * COST_MAX, "seed {seed}: {served:?}");
+        assert!(spread(by_identity) <= 2 * (TURN + COST_MAX), "seed {seed}: {served:?}");
         for (identity, clients) in served.iter().enumerate() {
             let by_client = clients[..=identity].to_vec();
-            assert!(spread(by_client) <= 2 * COST_MAX, "seed {seed}: {served:?}");
+            assert!(spread(by_client) <= 2 * (TURN + COST_MAX), "seed {seed}: {served:?}");
         }
     }
 }
@@ -116,7 +123,7 @@ fn after_any_history_identities_get_equal_shares_and_so_do_their_clients() {
 #[test]
 fn a_light_client_passes_hundreds_of_busy_ones() {
     for depth in [1, 50] {
-        let mut shared = Shared::default();
+        let mut shared = Shared::<LONG>::default();
         for client in (1..=300).cycle().take(300 * depth) {
             shared.push(0, client, 400);
         }
@@ -125,13 +132,44 @@ fn a_light_client_passes_hundreds_of_busy_ones() {
             shared.push(0, served.client, 400);
         }
         let light = shared.push(0, 0, 400);
-        assert_eq!(shared.position_of(light), 0, "{depth} items each");
+        // At most the turn that has begun is before it.
+        let position = shared.position_of(light);
+        assert!(position < depth.min(32), "{depth} items each: {position}");
+    }
+}
+
+#[test]
+fn a_turn_lasts_for_several_items() {
+    let mut shared = Shared::<LONG>::default();
+    for client in (1..=3).cycle().take(3 * 40) {
+        shared.push(0, client, 400);
+    }
+    let served: Vec<_> =
+        std::iter::from_fn(|| shared.queue.pop()).map(|item| item.client).collect();
+    let turns: Vec<_> = served.chunk_by(|one, next| one == next).map(<[u64]>::len).collect();
+    assert_eq!(turns, [32, 32, 32, 8, 8, 8]);
+}
+
+#[test]
+fn a_client_that_returns_at_once_does_not_wait_for_the_turns_of_all_that_came_together() {
+    let mut shared = Shared::<LONG>::default();
+    for client in (1..=200).cycle().take(200 * 100) {
+        shared.push(0, client, 400);
+    }
+    for _ in 0..200 * 32 {
+        shared.queue.pop();
+    }
+    for _ in 0..20 {
+        let light = shared.push(0, 0, 400);
+        // By its share, it gets one item for each of the others.
+        let position = shared.position_of(light);
+        assert!(position <= 200 + 2 * 32, "{position}");
     }
 }
 
 #[test]
 fn a_stream_of_newcomers_starves_nobody_and_leaves_nothing_behind() {
-    let mut shared = Shared::default();
+    let mut shared = Shared::<LONG>::default();
     for _ in 0..100 {
         shared.push(0, 0, 400);
     }
@@ -145,7 +183,7 @@ fn a_stream_of_newcomers_starves_nobody_and_leaves_nothing_behind() {
 
 #[test]
 fn the_heaviest_client_of_the_heaviest_identity_loses_its_newest_items() {
-    let mut shared = Shared::default();
+    let mut shared = Shared::<LONG>::default();
     let mut heaviest = Vec::new();
     for _ in 0..10 {
         shared.push(0, 0, 500);

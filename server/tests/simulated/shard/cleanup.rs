@@ -17,12 +17,6 @@ struct Crowded {
     user: LeaseId,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum End {
-    Silence,
-    Close,
-}
-
 async fn outcomes(all: Vec<Replies>) -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     for replies in all {
@@ -99,16 +93,14 @@ impl Crowded {
         self.service.state(self.leader).leases_len() - 1
     }
 
-    /// Returns when an eighth of the crowd is gone, with the replies to its requests.
-    async fn begin_to_end(&self, end: End) -> Vec<Replies> {
-        let close = |lease: &LeaseId| Command::Close { lease: *lease, secret: SECRET };
-        let closes = if end == End::Close {
-            self.service.commands(self.leader, self.crowd.iter().map(close))
-        } else {
-            vec![]
-        };
+    /// Returns when an eighth of the crowd is gone.
+    async fn begin_to_end(&self) {
         until("the clean-up is under way", || self.left() < CROWD * 7 / 8).await;
-        closes
+    }
+
+    fn close_all(&self) -> Vec<Replies> {
+        let close = |lease: &LeaseId| Command::Close { lease: *lease, secret: SECRET };
+        self.service.commands(self.leader, self.crowd.iter().map(close))
     }
 
     async fn assert_granted_early(&self, replies: Replies) {
@@ -122,34 +114,41 @@ impl Crowded {
 
 #[test]
 fn a_waiter_gets_its_lock_before_the_backlog_is_cleaned_up() {
-    for end in [End::Silence, End::Close] {
-        run(92, async move {
+    run(92, async {
+        let cluster = Crowded::start().await;
+        let waiting = cluster.service.command(cluster.leader, acquire(cluster.user, 1, u32::MAX));
+        cluster.begin_to_end().await;
+        cluster.assert_granted_early(waiting).await;
+    });
+}
+
+#[test]
+fn a_later_acquire_or_try_does_not_wait_for_the_backlog() {
+    for wait_ms in [u32::MAX, 0] {
+        run(93, async move {
             let cluster = Crowded::start().await;
-            let waiting =
-                cluster.service.command(cluster.leader, acquire(cluster.user, 1, u32::MAX));
-            sleep_ms(50).await;
-            let closes = cluster.begin_to_end(end).await;
-            cluster.assert_granted_early(waiting).await;
-            assert!(
-                outcomes(closes).await.iter().all(|close| matches!(close, Outcome::Closed { .. }))
-            );
+            cluster.begin_to_end().await;
+            assert!(!cluster.service.has_ended(cluster.leader, cluster.crowd[CROWD - 1]));
+            let asked = cluster.service.command(cluster.leader, acquire(cluster.user, 1, wait_ms));
+            cluster.assert_granted_early(asked).await;
         });
     }
 }
 
 #[test]
-fn a_later_acquire_or_try_does_not_wait_for_the_backlog() {
-    for end in [End::Silence, End::Close] {
-        for wait_ms in [u32::MAX, 0] {
-            run(93, async move {
-                let cluster = Crowded::start().await;
-                cluster.begin_to_end(end).await;
-                assert!(!cluster.service.has_ended(cluster.leader, cluster.crowd[CROWD - 1]));
-                let asked =
-                    cluster.service.command(cluster.leader, acquire(cluster.user, 1, wait_ms));
-                cluster.assert_granted_early(asked).await;
-            });
-        }
+fn a_close_waits_neither_for_the_expiries_nor_for_the_closes_of_others() {
+    for is_closing in [false, true] {
+        run(100, async move {
+            let cluster = Crowded::start().await;
+            if is_closing {
+                cluster.close_all();
+            }
+            cluster.begin_to_end().await;
+            let close = Command::Close { lease: cluster.user, secret: SECRET };
+            let outcome = cluster.service.outcome(cluster.leader, close).await;
+            assert!(matches!(outcome, Outcome::Closed { .. }), "{outcome:?}");
+            assert!(cluster.left() > CROWD / 2, "only {} sessions were left", cluster.left());
+        });
     }
 }
 
@@ -157,7 +156,7 @@ fn a_later_acquire_or_try_does_not_wait_for_the_backlog() {
 fn a_session_that_returns_while_it_is_in_the_backlog_lives_for_another_ttl() {
     run(94, async {
         let cluster = Crowded::start().await;
-        cluster.begin_to_end(End::Silence).await;
+        cluster.begin_to_end().await;
         sleep_ms(25).await;
         let renewal = cluster.service.renew(cluster.leader, cluster.crowd[CROWD - 1]);
         sleep_ms(TTL_MS.into()).await;
@@ -167,10 +166,11 @@ fn a_session_that_returns_while_it_is_in_the_backlog_lives_for_another_ttl() {
 }
 
 #[test]
-fn without_a_majority_the_backlog_is_answered_and_the_next_leader_finishes_it() {
+fn without_a_majority_closes_are_answered_and_the_next_leader_ends_their_sessions() {
     run(95, async {
         let cluster = Crowded::start().await;
-        let closes = cluster.begin_to_end(End::Close).await;
+        let closes = cluster.close_all();
+        cluster.begin_to_end().await;
         cluster.service.isolate(cluster.leader);
         sleep_ms(600).await;
         let refused = closes.iter().filter(|close| close.error() == Some(ErrorCode::NO_QUORUM));
@@ -211,7 +211,7 @@ fn a_dead_waiter_behind_a_living_holder_leaves_first_and_the_dying_take_no_room(
         })
         .await;
         assert_eq!(service.state(cluster.leader).size(), size);
-        cluster.begin_to_end(End::Silence).await;
+        cluster.begin_to_end().await;
         assert!(service.has_ended(cluster.leader, waiter));
     });
 }
@@ -259,36 +259,10 @@ fn a_try_gets_past_many_dead_readers() {
         for outcome in outcomes(service.commands(cluster.leader, readers.iter().map(read))).await {
             plain::granted(&outcome);
         }
-        cluster.begin_to_end(End::Silence).await;
+        cluster.begin_to_end().await;
         assert!(readers.iter().all(|reader| !service.has_ended(cluster.leader, *reader)));
         let write = plain::acquire(caller(cluster.user, 1), b"read", vec![], 0);
         cluster.assert_granted_early(service.command(cluster.leader, write)).await;
-    });
-}
-
-#[test]
-fn a_large_close_speeds_up_when_it_has_waited() {
-    run(100, async {
-        let Crowded { service, leader, crowd, .. } = Crowded::start().await;
-        let (cluster, delay) = (&service.cluster, Duration::from_millis(2));
-        for follower in (1..=3).filter(|node| *node != leader) {
-            let [from, to] = [leader, follower].map(|node| cluster.machine(node).domain);
-            cluster.net.set_delay(from, to, delay, delay);
-        }
-        // Repeated closes lengthen the backlog, and are cheaper to prepare than further sessions.
-        let close = |lease: &LeaseId| Command::Close { lease: *lease, secret: SECRET };
-        let closes = service.commands(leader, crowd.iter().cycle().take(15 * CROWD).map(close));
-        let answered = || closes.iter().filter(|close| close.last().is_some()).count();
-        let answered_in_50_ms = async || {
-            let before = answered();
-            sleep_ms(50).await;
-            answered() - before
-        };
-        sleep_ms(180).await;
-        let early = answered_in_50_ms().await;
-        sleep_ms(30).await;
-        let late = answered_in_50_ms().await;
-        assert!(early > 0 && late > early * 5 / 4, "{early}, then {late}");
     });
 }
 
@@ -344,7 +318,7 @@ fn no_request_is_refused_because_of_a_lease_in_the_backlog() {
                 "another capacity" => take(*user, mode, 5),
                 _ => take(*user, Mode::EXCLUSIVE, 0),
             };
-            cluster.begin_to_end(End::Silence).await;
+            cluster.begin_to_end().await;
             assert!(!service.has_ended(*leader, dead), "INVALID: its turn has come");
             let outcome = service.outcome(*leader, command).await;
             assert!(!matches!(outcome, Outcome::Refused { .. }), "{case}: {outcome:?}");

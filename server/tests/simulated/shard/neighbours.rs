@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leasehold_protocol::request::AbandonRequest;
 use leasehold_server::access::{Local, Pass};
 
 use super::*;
@@ -34,13 +35,15 @@ impl Client {
     }
 
     fn send(&self, service: &Service, node: u64, commands: Vec<Command>) {
+        self.ask(service, node, commands.into_iter().map(request).collect());
+    }
+
+    fn ask(&self, service: &Service, node: u64, requests: Vec<Request>) {
         let shard = service.shards[&node].clone();
         let client = Rc::new(self.clone());
         let submit = async move {
-            for (id, command) in (0..).zip(commands) {
-                let request = CommandRequest { shard: SHARD, timeout_ms: 60_000, command };
-                let to = ReplyTo::new(client.clone(), id);
-                shard.submit(Request::Command(request), to, Origin::Client);
+            for (id, request) in (0..).zip(requests) {
+                shard.submit(request, ReplyTo::new(client.clone(), id), Origin::Client);
             }
         };
         drop(service.cluster.world.spawn_in(service.cluster.machine(node).domain, submit));
@@ -57,6 +60,10 @@ impl Client {
     fn served(&self) -> u64 {
         self.answered.borrow().iter().filter(|(_, is_refused)| !is_refused).count() as u64
     }
+}
+
+fn request(command: Command) -> Request {
+    Request::Command(CommandRequest { shard: SHARD, timeout_ms: 60_000, command })
 }
 
 /// Three nodes with a round trip of 4 ms, so that a backlog lasts.
@@ -139,17 +146,49 @@ fn a_client_gains_nothing_by_more_connections() {
 }
 
 #[test]
-fn a_close_does_not_overtake_the_release_before_it() {
-    run(4, async {
+fn a_program_gains_nothing_by_more_processes_which_share_equally() {
+    run(6, async {
         let (service, leader) = distant().await;
-        let lease = service.open(leader).await;
-        let token = service.acquire(leader, lease, 1).await.token;
-        let client = Client::new(0, 1);
-        let cancel = Command::Cancel { caller: caller(LeaseId(0), 2), release_if_granted: false };
-        let mut commands = vec![cancel; 2_000];
-        commands.extend([release(lease, 3, token), Command::Close { lease, secret: SECRET }]);
-        client.send(&service, leader, commands);
-        until("all are served", || client.served() == 2_002).await;
-        assert!(client.answered.borrow().is_sorted());
+        let process =
+            |id, program| Client { label: format!("{program}@host:{id}"), ..Client::new(0, id) };
+        let job: Vec<_> = (1..=4).map(|id| process(id, "job")).collect();
+        let single = process(5, "service");
+        for client in job.iter().chain([&single]) {
+            client.flood(&service, leader, BACKLOG);
+        }
+        until("half of one backlog is served", || single.served() > BACKLOG / 2).await;
+        let shares: Vec<_> = job.iter().map(Client::served).collect();
+        assert!(shares.iter().all(|share| share.abs_diff(single.served() / 4) < 70), "{shares:?}");
     });
+}
+
+#[test]
+fn neither_a_close_nor_an_abandon_overtakes_the_release_before_it() {
+    for (is_abandon, is_forwarded) in [(false, false), (false, true), (true, false), (true, true)] {
+        run(4, async move {
+            let (service, leader) = distant().await;
+            let node = if is_forwarded { leader % 3 + 1 } else { leader };
+            let lease = service.open(node).await;
+            let token = service.acquire(node, lease, 1).await.token;
+            let cancel = Command::Cancel { caller: caller(lease, 5), release_if_granted: false };
+            let mut requests = vec![request(cancel); 1_000];
+            requests.push(request(release(lease, 3, token)));
+            requests.push(if is_abandon {
+                let cause = b"crashed".to_vec();
+                Request::Abandon(AbandonRequest {
+                    shard: SHARD,
+                    lease,
+                    secret: SECRET,
+                    cause,
+                    timeout_ms: 60_000,
+                })
+            } else {
+                request(Command::Close { lease, secret: SECRET })
+            });
+            let client = Client::new(0, 1);
+            client.ask(&service, node, requests);
+            until("all are served", || client.served() == 1_002).await;
+            assert!(client.answered.borrow().is_sorted(), "{is_abandon}, {is_forwarded}");
+        });
+    }
 }
