@@ -11,7 +11,7 @@ use crate::page::number;
 use crate::stats::Latencies;
 
 /// A program has recovered while it gets this share of its rate before the event.
-const RECOVERED_SHARE: f64 = 2.0 / 3.0;
+const RECOVERED_SHARE: f64 = 0.5;
 /// Rates are averaged over this many slices, because a slow link delivers answers in waves.
 const SLICES_PER_PERIOD: usize = 2;
 
@@ -154,7 +154,7 @@ mod tests {
             ("steady", &[9, 9, 9, 9, 9, 9, 9, 9], 0),
             ("in waves", &[18, 0, 18, 0, 18, 0, 18, 0], 0),
             ("an outage", &[9, 9, 0, 0, 0, 20, 9, 9], 2),
-            ("at half the rate for good", &[9, 9, 4, 4, 4, 4, 4, 4], 5),
+            ("below half of the rate for good", &[9, 9, 4, 4, 4, 4, 4, 4], 5),
             ("nothing since the event", &[9, 9], 5),
         ];
         for (name, served, slices) in cases {

@@ -18,7 +18,22 @@ pub(super) struct Price {
     pub(super) reason: &'static str,
 }
 
-pub(super) const ALL: &[Price] = &[];
+pub(super) const ALL: &[Price] = &[
+    Price {
+        since_minor: 9,
+        scenarios: &["tasks"],
+        figure: Figure::Rate,
+        factor: 2.2,
+        reason: "a busy connection gives way to the others, so its entries are smaller",
+    },
+    Price {
+        since_minor: 10,
+        scenarios: &["tenants/burst"],
+        figure: Figure::Errors,
+        factor: f64::INFINITY,
+        reason: "a full node refuses newcomers instead of closing connections that are in use",
+    },
+];
 
 impl Price {
     pub(super) fn covers(&self, new: &Figures, old: &Figures) -> bool {

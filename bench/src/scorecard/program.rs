@@ -22,7 +22,7 @@ impl Program {
         // Real programs have machines of their own. Here the others run only while the light user is idle.
         let mut command = Command::new("chrt");
         command.args([if role == Role::Light { "--other" } else { "--idle" }, "0"]);
-        let plan = Plan { role, shortest_ttl: stage.shortest_ttl() };
+        let plan = Plan { role, shortest_ttl: stage.scenario.short_ttl() };
         command.arg(&version.workload).arg(serde_json::to_string(&plan)?);
         command.envs(stage.environment(role)).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn(command)?;

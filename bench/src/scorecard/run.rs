@@ -24,8 +24,6 @@ use crate::apart::Apart;
 /// The time in which the load settles, and which is not measured.
 const WARM_UP: Duration = Duration::from_millis(200);
 const BEFORE_EVENT: Duration = Duration::from_millis(700);
-/// Longer than the TTL of the locks that the programs keep, so that every loss shows.
-const AFTER_EVENT: Duration = Duration::from_millis(2_200);
 /// The length of `Event::Pause`, as a share of the shortest TTL. The manual promises that locks outlast it.
 const PAUSE_SHARE: f64 = 0.44;
 
@@ -55,7 +53,7 @@ pub(super) fn measure(scenario: Scenario, version: &Version) -> io::Result<Figur
     programs.iter_mut().try_for_each(Program::signal)?;
     sleep(BEFORE_EVENT);
     let event_at = elapsed();
-    let end = Deadline::after(AFTER_EVENT);
+    let end = Deadline::after(scenario.time_after_event());
     run.cause(scenario.event, leader)?;
     sleep(end.left());
     programs.iter_mut().chain(&mut run.newcomers).try_for_each(Program::signal)?;
@@ -74,7 +72,7 @@ impl Run<'_> {
     }
 
     fn cause(&mut self, event: Event, leader: u64) -> io::Result<()> {
-        let pause = self.stage.shortest_ttl().mul_f64(PAUSE_SHARE);
+        let pause = self.stage.scenario.short_ttl().mul_f64(PAUSE_SHARE);
         let cluster = &mut self.stage.cluster;
         match event {
             Event::None => {}

@@ -2,13 +2,21 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::ValueEnum;
+use leasehold_protocol::limits::{FAST_TTL_MS_MIN, TTL_MS_MIN};
 use leasehold_workload::Role;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use serde::{Serialize, Serializer};
+
+/// Longer than the TTL of the locks that the programs keep, so that every loss shows.
+const AFTER_EVENT: Duration = Duration::from_millis(2_200);
+/// A fight for connections takes seconds: a connection becomes idle only after two, and a refused client pauses for
+/// longer if its TTL allows that.
+const FIGHT_TTL: Duration = Duration::from_secs(3);
 
 /// The scenarios that have ever shown a fault. Every usual run has them.
 const KNOWN: &[&str] = &[
@@ -86,6 +94,12 @@ pub(super) enum Event {
     Burst,
 }
 
+impl Event {
+    pub(super) const fn needs_three_nodes(self) -> bool {
+        matches!(self, Self::LeaderMoves | Self::LeaderDies | Self::FollowerStops)
+    }
+}
+
 /// It is written as `links-20ms/tasks/leader-moves`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Scenario {
@@ -148,6 +162,24 @@ impl Scenario {
             }
         }
         chosen
+    }
+
+    /// Returns the TTL of the locks that the light user and `Crowd::Holders` keep.
+    pub(super) fn short_ttl(self) -> Duration {
+        if self.is_fight_for_connections() {
+            return FIGHT_TTL;
+        }
+        let is_fast = self.setting == Setting::FastFailover;
+        Duration::from_millis(if is_fast { FAST_TTL_MS_MIN } else { TTL_MS_MIN }.into())
+    }
+
+    /// Returns for how long a run goes on after its event.
+    pub(super) fn time_after_event(self) -> Duration {
+        if self.is_fight_for_connections() { 2 * FIGHT_TTL } else { AFTER_EVENT }
+    }
+
+    fn is_fight_for_connections(self) -> bool {
+        self.setting == Setting::Tenants && self.event == Event::Burst
     }
 
     fn values(self) -> [String; 3] {

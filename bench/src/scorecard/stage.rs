@@ -10,7 +10,6 @@ use leasehold::Config;
 use leasehold_harness::cluster::{Cluster, Place, Spec, token_hash};
 use leasehold_harness::keys::{CLIENT, Keys};
 use leasehold_harness::network::{Host, Inside, Layout};
-use leasehold_protocol::limits::{FAST_TTL_MS_MIN, TTL_MS_MIN};
 use leasehold_workload::Role;
 
 use super::Version;
@@ -18,7 +17,7 @@ use super::scenario::{Scenario, Setting};
 use crate::storage::disks::{Disks, Kind};
 
 const CLIENT_HOST: Host = Host::Client(1);
-/// The connections of `Setting::Tenants` beyond those of the crowd.
+/// The connections of `Setting::Tenants` beyond one for each client of the crowd.
 const SPARE_CONNECTIONS: usize = 20;
 /// The identities of that setting.
 const CROWD: &str = "crowd";
@@ -27,7 +26,7 @@ const OPERATOR: &str = "operator";
 
 /// The calling thread is on the clients' host as long as the stage exists.
 pub(super) struct Stage {
-    setting: Setting,
+    pub(super) scenario: Scenario,
     keys: Option<Keys>,
     _inside: Option<Inside>,
     // The nodes end before their disks are unmounted.
@@ -38,11 +37,10 @@ pub(super) struct Stage {
 impl Stage {
     /// Returns when the cluster is ready.
     pub(super) fn start(scenario: Scenario, version: &Version) -> io::Result<Self> {
-        let setting = scenario.setting;
         let spec = spec(scenario)?;
         let keys = spec.keys.clone();
         let has_hosts = spec.place != Place::Loopback;
-        let kind = if setting == Setting::Disk2 { Kind::Network2 } else { Kind::Memory };
+        let kind = if scenario.setting == Setting::Disk2 { Kind::Network2 } else { Kind::Memory };
         let disks = Disks::new(kind, spec.nodes as usize)?;
         let mut cluster = Cluster::prepare(spec)?;
         cluster.use_programs(&version.nodes);
@@ -58,18 +56,13 @@ impl Stage {
             inside = Some(network.enter(CLIENT_HOST)?);
         }
         cluster.start_all()?;
-        Ok(Self { setting, keys, _inside: inside, cluster, _disks: disks })
-    }
-
-    pub(super) fn shortest_ttl(&self) -> Duration {
-        let ms = if self.setting == Setting::FastFailover { FAST_TTL_MS_MIN } else { TTL_MS_MIN };
-        Duration::from_millis(ms.into())
+        Ok(Self { scenario, keys, _inside: inside, cluster, _disks: disks })
     }
 
     /// Returns the variables from which the library takes the cluster and a program's credentials.
     pub(super) fn environment(&self, role: Role) -> Vec<(&'static str, OsString)> {
         let mut files: Vec<_> = self.keys.iter().flat_map(Keys::variables).collect();
-        if self.setting == Setting::Tenants {
+        if self.scenario.setting == Setting::Tenants {
             let is_crowd = !matches!(role, Role::Light | Role::Doomed | Role::Newcomers);
             let identity = if is_crowd { CROWD } else { OTHERS };
             files.push(("LEASEHOLD_ACCESS_TOKEN_FILE", token_file(&self.cluster, identity)));
@@ -81,7 +74,7 @@ impl Stage {
     /// Returns the settings of a client that may move the leader.
     pub(super) fn operator(&self) -> io::Result<Config> {
         let config = self.cluster.client_config();
-        if self.setting == Setting::Tenants {
+        if self.scenario.setting == Setting::Tenants {
             return config.access_token(token(OPERATOR)).map_err(io::Error::other);
         }
         Ok(config)
@@ -108,7 +101,9 @@ fn spec(scenario: Scenario) -> io::Result<Spec> {
             };
             let permissions = Some([CROWD, OTHERS, OPERATOR].map(section).concat());
             let connections = scenario.crowd.role().clients() + SPARE_CONNECTIONS;
-            Spec { permissions, ..spec }.flag("client-connections-max", connections)
+            // With further nodes, a client that loses its place simply uses another one.
+            let nodes = if scenario.event.needs_three_nodes() { spec.nodes } else { 1 };
+            Spec { nodes, permissions, ..spec }.flag("client-connections-max", connections)
         }
     })
 }

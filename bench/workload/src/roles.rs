@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use leasehold::{Client, Config, Error, Session};
 use leasehold_workload::{Plan, Role};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::record;
 
@@ -25,7 +25,7 @@ const CONTENDED_KEYS: usize = 8;
 const COMPUTING_TASKS: usize = 200;
 const COMPUTING_STEP: Duration = Duration::from_micros(100);
 const NEWCOMER_INTERVAL: Duration = Duration::from_millis(5);
-/// A newcomer's pause after each lock, and after a refused connection.
+/// A newcomer's pause after each lock. It also tries to connect for so long, and then pauses.
 const NEWCOMER_PAUSE: Duration = Duration::from_secs(1);
 /// The number of clients that connect at the same time.
 const CONNECTING_MAX: usize = 50;
@@ -127,6 +127,14 @@ impl User {
         }
     }
 
+    async fn lock_now_and_then(self) -> Result<(), Error> {
+        let session = self.client.session(USUAL_TTL)?;
+        loop {
+            count(&lock_once(&session, &self.key(0)).await);
+            sleep(NEWCOMER_PAUSE).await;
+        }
+    }
+
     async fn time_a_close(self, key: String) -> Result<(), Error> {
         let session = self.client.session(USUAL_TTL)?;
         let _guard = session.lock(key).await?;
@@ -182,19 +190,12 @@ async fn let_newcomers_arrive() {
         ticks.tick().await;
         tokio::spawn(async move {
             loop {
-                count(&work_as_newcomer(number).await);
+                match timeout(NEWCOMER_PAUSE, User::connect(Role::Newcomers, number)).await {
+                    Ok(Ok(user)) => count(&user.lock_now_and_then().await),
+                    Ok(Err(_)) | Err(_) => record::count_error(),
+                }
                 sleep(NEWCOMER_PAUSE).await;
             }
         });
-    }
-}
-
-/// Returns only if the client cannot connect.
-async fn work_as_newcomer(number: usize) -> Result<(), Error> {
-    let user = User::connect(Role::Newcomers, number).await?;
-    let session = user.client.session(USUAL_TTL)?;
-    loop {
-        count(&lock_once(&session, &user.key(0)).await);
-        sleep(NEWCOMER_PAUSE).await;
     }
 }
