@@ -115,10 +115,13 @@ fn run_readme_and_example(release: &str, cluster: &Cluster) {
     let mut gateway = Process::spawn(gateway).expect("it starts");
     let (mut stream, _) = exchange.accept().expect("it connects");
     stream.set_read_timeout(Some(PATIENCE)).expect("not zero");
-    // The answers are sent in advance, because the gateway waits only a second for each.
-    stream.write_all("next 7\n".repeat(100).as_bytes()).expect("it is connected");
-    let lines = BufReader::new(stream).lines();
-    let order = lines.map_while(Result::ok).find(|line| line.starts_with("order "));
+    // Only answers are sent: a standby takes anything else for the end of the connection.
+    let lines = BufReader::new(stream.try_clone().expect("a descriptor")).lines();
+    let order = lines.map_while(Result::ok).find(|line| {
+        stream.write_all(b"next 7\n").expect("it is connected");
+        line.starts_with("order ")
+    });
+    drop(stream);
     assert!(order.as_ref().is_some_and(|order| order.ends_with(" 7")), "{order:?}");
     // The connection is closed now, and a gateway without its exchange exits with 1.
     assert_eq!(gateway.wait(PATIENCE).expect("it ends").code(), Some(1));
