@@ -127,7 +127,7 @@ fn a_light_client_passes_hundreds_of_busy_ones() {
         for client in (1..=300).cycle().take(300 * depth) {
             shared.push(0, client, 400);
         }
-        for _ in 0..1_000 {
+        for _ in 0..10_000 {
             let served = shared.queue.pop().unwrap();
             shared.push(0, served.client, 400);
         }

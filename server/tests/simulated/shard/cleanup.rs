@@ -38,6 +38,18 @@ impl Service {
         all
     }
 
+    /// Renews leases with one hold each, so that they fall silent at the same time.
+    fn renew_together(&self, node: u64, leases: &[LeaseId]) {
+        for some in leases.chunks(1_000) {
+            let item = |&lease| RenewItem { lease, secret: SECRET, version: HoldSetVersion(1) };
+            let items = some.iter().map(item).collect();
+            self.ask(
+                node,
+                Request::Renew(RenewRequest { shard: SHARD, timeout_ms: TIMEOUT_MS, items }),
+            );
+        }
+    }
+
     /// Submits the commands in one task, so that they arrive in this order.
     fn commands(&self, node: u64, commands: impl Iterator<Item = Command>) -> Vec<Replies> {
         let all: Vec<_> = commands.map(|command| (command, Replies::default())).collect();
@@ -77,15 +89,7 @@ impl Crowded {
         };
         service.outcomes_of(leader, &crowd[..CROWD - 1].iter().map(lock).collect::<Vec<_>>()).await;
         service.acquire(leader, crowd[CROWD - 1], 1).await;
-        // So all fall silent at the same time.
-        for leases in crowd.chunks(1_000) {
-            let item = |&lease| RenewItem { lease, secret: SECRET, version: HoldSetVersion(1) };
-            let items = leases.iter().map(item).collect();
-            service.ask(
-                leader,
-                Request::Renew(RenewRequest { shard: SHARD, timeout_ms: TIMEOUT_MS, items }),
-            );
-        }
+        service.renew_together(leader, &crowd);
         Self { service, leader, crowd, user }
     }
 
@@ -279,8 +283,9 @@ async fn other_process(cluster: &Crowded, ttl_ms: u32) -> LeaseId {
 fn the_record_and_the_expiry_of_another_process_pass_the_backlog() {
     run(101, async {
         let cluster = Crowded::start().await;
-        sleep_ms(10).await;
         let other = other_process(&cluster, TTL_MS).await;
+        // It is due with the crowd, and is the last of them.
+        cluster.service.renew_together(cluster.leader, &[&cluster.crowd[..], &[other]].concat());
         let recorded = || cluster.service.state(cluster.leader).remaining_times().clone();
         until("the other is recorded", || recorded().get(other).is_some()).await;
         assert!(recorded().len() < CROWD * 3 / 4, "after {} records", recorded().len());

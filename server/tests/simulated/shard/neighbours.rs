@@ -167,6 +167,8 @@ fn neither_a_close_nor_an_abandon_overtakes_the_release_before_it() {
     for (is_abandon, is_forwarded) in [(false, false), (false, true), (true, false), (true, true)] {
         run(4, async move {
             let (service, leader) = distant().await;
+            // As on a real core, where a follower's tasks forward requests in the order of their start.
+            service.cluster.world.run_in_order();
             let node = if is_forwarded { leader % 3 + 1 } else { leader };
             let lease = service.open(node).await;
             let token = service.acquire(node, lease, 1).await.token;
