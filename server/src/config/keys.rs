@@ -817,7 +817,7 @@ pub const KEYS: &[Key] = &[
         range: "1..=1000000",
         summary: "Maximum number of client connections",
         details: "At the limit, the node closes a connection that has not sent its hello yet, or an idle one. \
-            If there is none, it refuses a new client, except an administrator, with \
+            If there is none, it refuses a new client, unless its permissions make it an administrator, with \
             `too_many_connections`. The node raises its limit \
             on open files (`ulimit -n`) as far as it may. If that is not enough, it logs a warning \
             and accepts fewer clients, to leave file descriptors for its disk and its peers.",

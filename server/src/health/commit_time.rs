@@ -154,7 +154,9 @@ mod tests {
         let mut time = CommitTime::default();
         let mut reports = healthy(3);
         push(&mut time, &reports);
-        reports.iter_mut().for_each(|report| report.sync_us = steady(0));
+        for report in &mut reports {
+            report.sync_us = steady(0);
+        }
         assert_eq!(push_rounds(&mut time, &reports), [1_500; ROUNDS]);
     }
 }

@@ -118,13 +118,20 @@ fn a_holder_renews_although_nobody_can_make_room_and_its_other_requests_are_refu
         // It stands for a connection of the same client that has broken unnoticed.
         let mut other = [bare::occupy(node.enter("leaky"))];
         let mut returned = node.reconnect("leaky");
-        let reply = returned.call(&bare::list("k"), LIMIT).expect("an answer");
-        assert!(
-            matches!(&reply, Reply::Error(error) if error.code == ErrorCode::BUSY),
-            "{reply:?}"
-        );
-        let reply = returned.call(&holder.renew(), LIMIT).expect("an answer");
-        assert!(matches!(reply, Reply::Renewed(_)), "{rules}: {reply:?}");
+        for _ in 0..2 {
+            let reply = returned.call(&holder.renew(), LIMIT).expect("an answer");
+            assert!(matches!(reply, Reply::Renewed(_)), "{rules}: {reply:?}");
+            let reply = returned.call(&bare::list("k"), LIMIT).expect("an answer");
+            assert!(
+                matches!(&reply, Reply::Error(error) if error.code == ErrorCode::BUSY),
+                "{reply:?}"
+            );
+        }
+        // With `busy`, a client without locks would keep asking this node, although others may have room.
+        let mut lockless = [node.reconnect("leaky")];
+        let answer = lockless[0].call(&bare::list("k"), LIMIT);
+        assert!(format!("{answer:?}").contains("too_many_connections"), "{rules}: {answer:?}");
+        assert_eq!(count_served(&mut lockless), 0);
         assert_eq!(count_served(&mut other), 1);
     }
 }

@@ -13,7 +13,8 @@
 //! core has only a few of those at a time (`guests`).
 //!
 //! If nobody can make room, a provisional connection still keeps locks alive and releases them, and that of an
-//! administrator does everything. Other requests are refused one by one, because a renewal may follow them.
+//! administrator does everything. Any other request ends the connection, so that its client turns to another node. Only a
+//! holder's connection stays, and gets `busy`.
 //!
 //! A connection is *idle* if it has no lock, wait or watch, and has asked for nothing lately. That of a dead
 //! client becomes idle too, because it renews nothing.
@@ -132,11 +133,15 @@ impl Connection {
             return Ok(());
         }
         let has_place = !self.tenancy.is_provisional.get() || self.settle();
-        if !has_place && !is_urgent(request) && !self.needs_no_place() {
-            return Err(self.no_room_for_request());
+        if has_place || is_urgent(request) || self.needs_no_place() {
+            self.note_use();
+            return Ok(());
         }
-        self.note_use();
-        Ok(())
+        if !self.is_holder(self.tenancy.heard_at.get()) {
+            let refusal = self.no_room();
+            self.conn.borrow_mut().refuse(refusal);
+        }
+        Err(self.no_room_for_request())
     }
 
     /// Returns the error to send in place of a reply, if that would only keep the empty sessions of a
