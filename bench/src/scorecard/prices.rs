@@ -27,6 +27,13 @@ pub(super) const ALL: &[Price] = &[
         reason: "a busy connection gives way to the others, so its entries are smaller",
     },
     Price {
+        since_minor: 9,
+        scenarios: &["tasks/mass-death", "processes/mass-death"],
+        figure: Figure::Recovery,
+        factor: f64::INFINITY,
+        reason: "while a shard is saturated, expiries take up to half of it, so that they keep up",
+    },
+    Price {
         since_minor: 10,
         scenarios: &["tenants/burst"],
         figure: Figure::Errors,
