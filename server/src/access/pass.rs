@@ -30,7 +30,7 @@ pub struct Local {
     pub identity: u64,
     /// Different for each connection.
     pub id: u64,
-    /// The label of its first command.
+    /// The label of its first command that had one.
     pub label: OnceLock<Label>,
     holds_until: AtomicU64,
 }

@@ -82,7 +82,9 @@ impl CommitTime {
         if node == own.node {
             return Some(sync);
         }
-        // An unanswered probe counts with its age, so a dead voter is not among the quickest.
+        // An unanswered probe counts with its age, so a dead voter is not among the quickest. A link that has not
+        // answered yet thus counts as slow. That is the lesser harm: a window that is too wide costs light clients
+        // milliseconds, but one that is too narrow for its links starves everybody.
         let link = own.links.iter().find(|link| link.peer == node)?;
         let on_link = from_micros(link.round_trip_us.latest).saturating_sub(me.pause + voter.pause);
         Some(on_link.max(from_micros(link.baseline_us.unwrap_or(0))) + sync)

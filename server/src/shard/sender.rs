@@ -33,10 +33,15 @@ impl<E: Env> Shard<E> {
             let identity = number_of(identity.as_ref().map_or("", |identity| &identity.name));
             return Sender { identity, label: Label::of(label), connection: pass.via.0 };
         };
-        // If its first command names no living session, the connection is a client by itself.
+        // A node that has just started may not know the session yet. So a command that names no living session
+        // counts as a client by itself, but does not decide for the connection. The leader will refuse it anyway.
+        if connection.label.get().is_none()
+            && let Some(label) = label_of(command, &state)
+        {
+            connection.label.get_or_init(|| Label::of(label));
+        }
         let by_itself = Label { program: connection.id, process: connection.id };
-        let first_label = || label_of(command, &state).map_or(by_itself, Label::of);
-        let label = *connection.label.get_or_init(first_label);
+        let label = connection.label.get().copied().unwrap_or(by_itself);
         Sender { identity: connection.identity, label, connection: connection.id }
     }
 

@@ -153,6 +153,12 @@ fn a_program_gains_nothing_by_more_processes_which_share_equally() {
             |id, program| Client { label: format!("{program}@host:{id}"), ..Client::new(0, id) };
         let job: Vec<_> = (1..=4).map(|id| process(id, "job")).collect();
         let single = process(5, "service");
+        // As after a restart, their first commands name sessions that the node does not know.
+        let cancel = Command::Cancel { caller: caller(LeaseId(0), 2), release_if_granted: false };
+        for client in job.iter().chain([&single]) {
+            client.send(&service, leader, vec![cancel.clone()]);
+            until("it is answered", || client.served() == 1).await;
+        }
         for client in job.iter().chain([&single]) {
             client.flood(&service, leader, BACKLOG);
         }
