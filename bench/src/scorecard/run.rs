@@ -24,8 +24,6 @@ use crate::apart::Apart;
 /// The time in which the load settles, and which is not measured.
 const WARM_UP: Duration = Duration::from_millis(200);
 const BEFORE_EVENT: Duration = Duration::from_millis(700);
-/// The length of `Event::Pause`, as a share of the shortest TTL. The manual promises that locks outlast it.
-const PAUSE_SHARE: f64 = 0.44;
 
 /// A cluster, and the programs that only an event needs.
 struct Run<'a> {
@@ -72,7 +70,7 @@ impl Run<'_> {
     }
 
     fn cause(&mut self, event: Event, leader: u64) -> io::Result<()> {
-        let pause = self.stage.scenario.short_ttl().mul_f64(PAUSE_SHARE);
+        let pause = self.stage.scenario.pause();
         let cluster = &mut self.stage.cluster;
         match event {
             Event::None => {}

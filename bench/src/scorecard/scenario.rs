@@ -173,6 +173,14 @@ impl Scenario {
         Duration::from_millis(if is_fast { FAST_TTL_MS_MIN } else { TTL_MS_MIN }.into())
     }
 
+    /// Returns the length of `Event::Pause`. The manual promises that locks outlast it.
+    pub(super) fn pause(self) -> Duration {
+        // The renewals of fast failover keep a slow host busy. There, a longer pause costs every version most of its
+        // locks, and so hides the differences.
+        let share_of_ttl = if self.setting == Setting::FastFailover { 0.3 } else { 0.44 };
+        self.short_ttl().mul_f64(share_of_ttl)
+    }
+
     /// Returns for how long a run goes on after its event.
     pub(super) fn time_after_event(self) -> Duration {
         if self.is_fight_for_connections() { 2 * FIGHT_TTL } else { AFTER_EVENT }
