@@ -9,6 +9,7 @@ import contextlib
 import ctypes
 import functools
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from types import TracebackType
@@ -29,7 +30,8 @@ _EXIT_SECONDS = 2
 _PARTITIONS_MAX = 1024
 _NUMBER_MAX = 2**63 - 1
 
-_open: set[Client] = set()
+# The dispatchers of the clients that are not closed, by their handles.
+_open: dict[int, Dispatcher] = {}
 
 
 def connect(
@@ -81,7 +83,7 @@ async def connect_async(address: str | None = None, **options: Any) -> Client:
 
 def _close_unwanted(connecting: Future[Client]) -> None:
     if connecting.exception() is None:
-        connecting.result()._close(0)
+        _close(connecting.result()._client, 0)
 
 
 def _options(lock_delay: float, progress_timeout: float, **further: object) -> _library.Options:
@@ -95,6 +97,8 @@ def _options(lock_delay: float, progress_timeout: float, **further: object) -> _
 
 class Client:
     """A connection to a cluster, from `connect`. Close it, or use it in a `with` block.
+
+    A client that holds nothing is also closed when nothing refers to it any more.
 
     Each method that waits for the cluster has a twin for asyncio, whose name ends in `_async`.
     """
@@ -112,7 +116,9 @@ class Client:
             _library.close(client, 0)
             raise
         self._client, self._pool, self._ttl_ms = client.value, pool.value, ttl_ms
-        _open.add(self)
+        _open[self._client] = self._dispatcher
+        # The dispatcher refers to each lock, watch and group that is in use, and those to this object.
+        weakref.finalize(self, _close_forgotten, self._client).atexit = False
 
     def lock(
         self,
@@ -153,7 +159,8 @@ class Client:
         on_release_request: called when another client asks for the lock
         on_wanted: called once when `Lock.wanted` becomes true, unless the lock is lost
 
-        Callbacks run in a thread of their own or, under asyncio, on the event loop.
+        Callbacks run in a thread of their own. With `async with` and `acquire_async` they run on the
+        event loop, and only there may they be an `async def`.
 
         The threads and tasks of a client get an exclusive lock one after the other. So whoever asks
         for a key that it holds already waits for itself.
@@ -329,7 +336,7 @@ class Client:
         block is still running gets its lock-delay.
         """
         limit = milliseconds("timeout", timeout)
-        _waiting.wait(lambda: self._close(limit))
+        _waiting.wait(lambda: _close(self._client, limit))
         self._dispatcher.join()
 
     async def close_async(self, timeout: float = 5) -> None:
@@ -375,7 +382,8 @@ class Client:
             release_requests=notices.on_release_request is not None,
             **further,
         )
-        return Lock(self._dispatcher, self._pool, text("key", key), wait_ms, options, notices)
+        encoded_key = text("key", key)
+        return Lock(self, self._dispatcher, self._pool, encoded_key, wait_ms, options, notices)
 
     def _get(self, key: str | bytes, stale: bool) -> Callable[[], builtins.list[Key]]:
         get = functools.partial(_library.get, self._client, text("key", key), bool(stale), FOREVER)
@@ -396,19 +404,31 @@ class Client:
         request = text("reason", reason), milliseconds("within", within)
         return functools.partial(_library.request_release, self._client, *hold, *request, FOREVER)
 
-    def _close(self, timeout_ms: int) -> None:
-        _open.discard(self)
-        for handle in self._dispatcher.working.copy():
-            abandon(handle)
-        # Nothing is left to do if it fails: it was closed before, belongs to the parent process, or
-        # the cluster does not answer.
-        with contextlib.suppress(Error):
-            _library.close(self._client, timeout_ms)
+
+def _close(client: int, timeout_ms: int) -> None:
+    dispatcher = _open.get(client)
+    if dispatcher is None:
+        return
+    for handle in dispatcher.working.copy():
+        abandon(handle)
+    # Nothing is left to do if it fails: it was closed before, belongs to the parent process, or
+    # the cluster does not answer.
+    with contextlib.suppress(Error):
+        _library.close(client, timeout_ms)
+    _open.pop(client, None)
+
+
+def _close_forgotten(client: int) -> None:
+    """The garbage collector calls this on any thread, so another one waits for the cluster."""
+    if client in _open:
+        close = functools.partial(_close, client, milliseconds("timeout", _EXIT_SECONDS))
+        with contextlib.suppress(RuntimeError):  # No thread can be started while the program ends.
+            _waiting.start(lambda: _waiting.wait(close))
 
 
 @atexit.register
 def _close_all() -> None:
     end = time.monotonic() + _EXIT_SECONDS
-    for client in list(_open):
-        client._close(milliseconds("timeout", max(0, end - time.monotonic())))
-        client._dispatcher.join()
+    for client, dispatcher in _open.copy().items():
+        _close(client, milliseconds("timeout", max(0, end - time.monotonic())))
+        dispatcher.join()

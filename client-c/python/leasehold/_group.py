@@ -10,7 +10,7 @@ import queue
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 
-from . import _library
+from . import _callbacks, _library
 from ._errors import Error, LockLost, class_of
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._lock import abandon, check_handle, give_back, is_interruption
@@ -87,7 +87,7 @@ def _restarting(partition: Partition, on_error: OnError | None) -> Iterator[None
     except Exception as error:
         if on_error is None or isinstance(error, LockLost):
             raise
-        on_error(partition, error)
+        _callbacks.call(on_error, partition, error)
         with contextlib.suppress(Error):
             _library.restart(partition._handle)
 
@@ -117,11 +117,13 @@ class Group:
         it raises, the worker leaves. The pause before a restart is 1 s, and doubles with each
         failure up to 30 s. It is 1 s again after work has returned or has run for 30 s.
         """
+        _callbacks.check("work", work, may_be_async=False)
+        _callbacks.check("on_error", on_error, may_be_async=False)
         events: queue.SimpleQueue[Event] = queue.SimpleQueue()
 
         def start(partition: Partition) -> None:
             with self._working(partition), _restarting(partition, on_error):
-                work(partition)
+                _callbacks.call(work, partition)
 
         def serve() -> None:
             while not self._has_left:
@@ -142,6 +144,7 @@ class Group:
         """Like `run`, with a task for each partition, which is cancelled if the partition is lost
         or its grace runs out. Cancelling `run_async` hands all partitions over first. `on_error` is
         a plain function here too."""
+        _callbacks.check("on_error", on_error, may_be_async=False)
         events: asyncio.Queue[Event] = asyncio.Queue()
         tasks: dict[int, asyncio.Task[None]] = {}
 

@@ -14,9 +14,10 @@ import queue
 import threading
 from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from . import _arguments, _library, _waiting
+from . import _arguments, _callbacks, _library, _waiting
+from ._block import Block
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._turns import Turn
@@ -49,6 +50,11 @@ class Notices(NamedTuple):
     on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None
     on_wanted: Callable[[Lock], object] | None = None
 
+    def check(self, *, may_be_async: bool) -> None:
+        """Raises TypeError if one of them could not run."""
+        for name, callback in self._asdict().items():
+            _callbacks.check(name, callback, may_be_async=may_be_async)
+
 
 class Lock:
     """A lock, from `Client.lock`, `Client.permits` or `Client.lead`. Use it in a `with` block.
@@ -68,6 +74,7 @@ class Lock:
 
     def __init__(
         self,
+        client: object,
         dispatcher: Dispatcher,
         pool: int,
         key: bytes,
@@ -75,10 +82,12 @@ class Lock:
         options: _library.Options,
         notices: Notices,
     ) -> None:
+        notices.check(may_be_async=True)
         self.key = key.decode(errors="replace")
         self.token = 0
         self.floor = 0
         self.at_risk = False
+        self._client = client  # A client that nothing refers to is closed.
         self._dispatcher = dispatcher
         self._pool = pool
         self._key = key
@@ -89,7 +98,7 @@ class Lock:
         self._turns: list[Turn] = []
         self._is_acquired = False
         self._is_abandoned = False
-        self._block: _Block | None = None
+        self._block: Block | None = None
         # Wake the threads and tasks in `wait_wanted`.
         self._listeners: list[Callable[[], object]] = []
 
@@ -102,12 +111,13 @@ class Lock:
         return await self._acquire_async(blocks=0)
 
     def _acquire(self, blocks: int) -> Lock:
+        self._notices.check(may_be_async=False)
         outcomes: queue.SimpleQueue[Event] = queue.SimpleQueue()
 
         def receive(event: Event) -> None:
             if event.kind in (_library.GRANTED, _library.FAILED, OVER):
                 outcomes.put(event)
-            self._notice(event, _in_thread)
+            self._notice(event, _callbacks.in_thread)
 
         with self._requesting(blocks, is_async=False) as turn:
             turn.wait(self._wait_ms)
@@ -123,18 +133,25 @@ class Lock:
             if not outcome.done():
                 outcome.set_result(event)
             elif event.source in (0, self._handle.value):
-                self._notice(event, loop.call_soon)
+                self._notice(event, _callbacks.on_running_loop)
                 if self._block is not None and event.kind in (OVER, _library.LOST):
                     self._block.cancel()
 
-        def ended() -> None:
-            if turn.is_first() and not self._is_acquired:
+        def receive_without_loop(event: Event) -> None:
+            if not turn.is_first():
+                return
+            if self._is_acquired:
+                self._notice(event, _callbacks.in_thread)
+            else:
                 give_back(self._handle.value)
                 turn.leave()
 
+        def pass_to_loop(event: Event) -> None:
+            on_loop(loop, receive, lambda: receive_without_loop(event))(event)
+
         with self._requesting(blocks, is_async=True) as turn:
             await turn.wait_async(self._wait_ms)
-            self._begin(on_loop(loop, receive, ended), turn)
+            self._begin(pass_to_loop, turn)
             self._take(await outcome)
         return self
 
@@ -245,7 +262,7 @@ class Lock:
 
     async def __aenter__(self) -> Lock:
         await self._acquire_async(blocks=1)
-        self._block = _Block()
+        self._block = Block(self.key)
         return self
 
     async def __aexit__(
@@ -406,12 +423,6 @@ def _seconds(timeout: float | None) -> float | None:
     return min(_arguments.milliseconds("timeout", timeout) / 1000, threading.TIMEOUT_MAX / 2)
 
 
-def _in_thread(callback: Callable[..., object], *arguments: object) -> None:
-    # No thread can be started while the program ends.
-    with contextlib.suppress(RuntimeError):
-        threading.Thread(target=callback, args=arguments, daemon=True).start()
-
-
 def check_handle(handle: int) -> None:
     """Raises LockLost unless the lock is held."""
     if _library.remaining_ns(handle) > 0:
@@ -459,28 +470,3 @@ def _release(handle: int) -> None:
         lost = lost or _lost(error)
     if lost is not None:
         raise lost
-
-
-class _Block:
-    """The inside of an `async with`, which is cancelled when its lock is lost.
-
-    As in `asyncio.timeout`, a cancellation by somebody else stays one. Before Python 3.11 a task
-    cannot tell two cancellations apart; then the loss of the lock is reported.
-    """
-
-    def __init__(self) -> None:
-        self._task: Any = asyncio.current_task()
-        self._cancelling = getattr(self._task, "cancelling", lambda: 0)()
-        self._was_cancelled = False
-
-    def cancel(self) -> None:
-        if not self._was_cancelled:
-            self._was_cancelled = True
-            self._task.cancel()
-
-    def leave(self, error: BaseException | None) -> bool:
-        """Returns whether the block has ended because its lock was lost."""
-        if not self._was_cancelled:
-            return False
-        others = getattr(self._task, "uncancel", lambda: 0)()
-        return others <= self._cancelling and isinstance(error, asyncio.CancelledError)

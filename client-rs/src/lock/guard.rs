@@ -124,7 +124,8 @@ impl Guard {
     ///
     /// If the hold ends first, for whatever reason, the work is dropped where it waits, and the
     /// error is of the kind `Lost`. That is checked before each step of the work, also after a pause
-    /// of the process. Work that never waits cannot be stopped: check `remaining` in it.
+    /// of the process. Work that never waits cannot be stopped: check `remaining` in it. Nor is a
+    /// task that the work has spawned, unless dropping the work aborts it, as with a `JoinSet`.
     ///
     /// Work that finishes under a valid lock returns its result. If the cluster does not confirm the release
     /// within the call timeout, the library keeps trying. To learn of that, call `release` yourself.

@@ -4,6 +4,7 @@ import java.nio.CharBuffer;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.function.Supplier;
 
@@ -60,6 +61,7 @@ public final class Lock extends Hold implements AutoCloseable {
 
     /**
      * Like {@link #run}, for work that has a result. If the lock was lost, the result is dropped.
+     * The lock does not wait for a future that the work returns; an unfinished one is logged.
      *
      * @param <R> the type of the result
      * @param <X> the work's checked exception
@@ -268,7 +270,7 @@ public final class Lock extends Hold implements AutoCloseable {
             try {
                 lock.interruptOnLoss().check();
                 if (computation != null) {
-                    return computation.compute(lock);
+                    return warnIfUnfinished(computation.compute(lock));
                 }
                 work.run(lock);
                 return null;
@@ -285,6 +287,17 @@ public final class Lock extends Hold implements AutoCloseable {
                 throw lost;
             }
         }
+    }
+
+    private <R> R warnIfUnfinished(R result) {
+        // The future of a minimal stage throws if it is asked directly.
+        Object work = result instanceof CompletableFuture<?> stage ? stage.toCompletableFuture() : result;
+        if (work instanceof Future<?> future && !future.isDone()) {
+            System.getLogger(Lock.class.getName()).log(System.Logger.Level.WARNING,
+                    "the work under {0} has returned an unfinished future, which goes on without "
+                            + "the lock; wait for the future inside the work", this);
+        }
+        return result;
     }
 
     private Void release(long timeoutMillis) {

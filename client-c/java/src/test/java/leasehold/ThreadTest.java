@@ -18,6 +18,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
+import java.util.logging.Logger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledForJreRange;
@@ -188,6 +189,21 @@ final class ThreadTest extends Fixture {
             assertThrows(LockLostException.class, lock::close);
             doomed.close();
             assertFalse(Thread.interrupted());
+        }
+    }
+
+    @Test
+    void warnsOfWorkThatGoesOnInAFuture() throws Exception {
+        var warnings = new ArrayList<String>();
+        Logger log = Logger.getLogger(Lock.class.getName());
+        log.setFilter(entry -> !warnings.add(entry.getMessage()));
+        try {
+            client.lock(key).call(lock -> CompletableFuture.completedStage("done"));
+            assertEquals(List.of(), warnings);
+            client.lock(key).call(lock -> new CompletableFuture<String>());
+            assertTrue(warnings.get(0).contains("unfinished future"));
+        } finally {
+            log.setFilter(null);
         }
     }
 

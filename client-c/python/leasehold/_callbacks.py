@@ -1,0 +1,55 @@
+"""Runs the program's callbacks. One that cannot run is refused, and never dropped silently."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import threading
+from collections.abc import Callable
+
+Callback = Callable[..., object]
+
+# An event loop does not keep its tasks alive.
+_tasks: set[asyncio.Task[object]] = set()
+
+
+def check(name: str, callback: Callback | None, *, may_be_async: bool) -> None:
+    """Raises TypeError if calling the callback would not run it."""
+    if callback is None:
+        return
+    if not callable(callback):
+        raise TypeError(f"{name} must be a function, not {type(callback).__name__}")
+    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+        raise TypeError(f"{name} is a generator function, so its body would never run")
+    if inspect.iscoroutinefunction(callback) and not may_be_async:
+        raise TypeError(f"{name} is an `async def`, but this call needs a plain function")
+
+
+def call(callback: Callback, *arguments: object) -> None:
+    """Calls a plain function. `check` cannot see that a lambda returns a coroutine."""
+    result = callback(*arguments)
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"{callback!r} has returned a coroutine, but no event loop can run it")
+
+
+def in_thread(callback: Callback, *arguments: object) -> None:
+    """Calls a plain function in a new thread."""
+    # No thread can be started while the program ends.
+    with contextlib.suppress(RuntimeError):
+        threading.Thread(target=call, args=(callback, *arguments), daemon=True).start()
+
+
+def on_running_loop(callback: Callback, *arguments: object) -> None:
+    """Calls a function soon. If it is an `async def`, it becomes a task."""
+    loop = asyncio.get_running_loop()
+
+    def run() -> None:
+        result = callback(*arguments)
+        if inspect.iscoroutine(result):
+            task = loop.create_task(result)
+            _tasks.add(task)
+            task.add_done_callback(_tasks.discard)
+
+    loop.call_soon(run)
