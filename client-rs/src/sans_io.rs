@@ -162,6 +162,11 @@ impl ClientCore {
         Some(match self.core.poll_output()? {
             Output::Connect { conn, addr } => Action::Connect { conn: conn.0, addr },
             Output::Write { conn } => Action::Write { conn: conn.0 },
+            // Such a driver has no kernel to ask.
+            Output::Inspect { .. } => {
+                self.core.conn_stuck(BootTime(0));
+                return self.poll_action();
+            }
             Output::Close { conn } => Action::Close { conn: conn.0 },
         })
     }

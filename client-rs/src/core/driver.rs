@@ -40,6 +40,10 @@ impl Core {
         self.pass(now, |transport| transport.conn_down(conn, why));
     }
 
+    pub(crate) fn conn_stuck(&mut self, now: BootTime) {
+        self.pass(now, Transport::conn_stuck);
+    }
+
     pub(crate) fn feed(&mut self, now: BootTime, conn: ConnId, bytes: &[u8]) {
         self.pass(now, |transport| transport.feed(conn, bytes));
     }

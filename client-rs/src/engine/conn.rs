@@ -2,9 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_dial::is_retransmitting;
 use leasehold_protocol::error::ErrorCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::Notify;
@@ -32,10 +34,16 @@ const REPLACE_WAIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Link {
     pub(super) outlet: Outlet,
+    inspection: Arc<Notify>,
     closed: Arc<Notify>,
 }
 
 impl Link {
+    /// Leaves `Output::Inspect` to the task, which owns the socket.
+    pub(super) fn inspect(&self) {
+        self.inspection.notify_one();
+    }
+
     /// Ends the task.
     pub(super) fn close(self) {
         self.closed.notify_one();
@@ -166,19 +174,40 @@ async fn serve_stream(
     stream: Stream,
     greeting: Option<Greeting>,
 ) -> Failure {
-    let ended = match stream {
-        Stream::Plain(stream) => {
-            exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
+    let socket = stream.descriptor();
+    let exchanging = async {
+        match stream {
+            Stream::Plain(stream) => {
+                exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
+            }
+            #[cfg(feature = "__tls")]
+            Stream::Tls(stream) => {
+                let halves = tokio::io::split(stream);
+                exchange(engine, conn, addr, halves, Writers::TaskOnly, greeting).await
+            }
         }
-        #[cfg(feature = "__tls")]
-        Stream::Tls(stream) => {
-            exchange(engine, conn, addr, tokio::io::split(stream), Writers::TaskOnly, greeting)
-                .await
-        }
+    };
+    let ended = tokio::select! {
+        biased;
+        ended = exchanging => ended,
+        never = inspect(engine, conn, socket) => never,
     };
     match ended {
         Ok(()) => Failure::unreachable("the node closed the connection"),
         Err(error) => dial::explain(&error),
+    }
+}
+
+/// Answers each `Output::Inspect` of a connection. Never ends.
+async fn inspect<T>(engine: &Arc<Engine>, conn: ConnId, socket: RawFd) -> T {
+    let requests = engine.lock().links.get(&conn).map(|link| Arc::clone(&link.inspection));
+    // Without a link, the connection is about to be closed.
+    let requests = requests.unwrap_or_default();
+    loop {
+        requests.notified().await;
+        if is_retransmitting(socket).unwrap_or(true) {
+            engine.enter(|inner, now| inner.core.conn_stuck(now));
+        }
     }
 }
 

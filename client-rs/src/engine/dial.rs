@@ -4,6 +4,7 @@
 //! another cluster can win. The core sees only one of them.
 
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -29,6 +30,16 @@ pub(super) enum Stream {
     Plain(TcpStream),
     #[cfg(feature = "__tls")]
     Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
+}
+
+impl Stream {
+    pub(super) fn descriptor(&self) -> RawFd {
+        match self {
+            Self::Plain(stream) => stream.as_raw_fd(),
+            #[cfg(feature = "__tls")]
+            Self::Tls(stream) => stream.get_ref().0.as_raw_fd(),
+        }
+    }
 }
 
 /// A stream on which a node has answered the hello.

@@ -294,6 +294,11 @@ impl Engine {
                     }
                     inner.burst.extend(now);
                 }
+                Output::Inspect { conn } => {
+                    if let Some(link) = inner.links.get(&conn) {
+                        link.inspect();
+                    }
+                }
                 Output::Close { conn } => {
                     if let Some(link) = inner.links.remove(&conn) {
                         link.close();

@@ -27,6 +27,6 @@ pub use name::{Name, NameError, Spawn};
 pub use race::{Plan, Unreached};
 #[cfg(target_os = "linux")]
 pub use retransmission::can_shorten_retransmission_timeout;
-pub use retransmission::{Link, shorten_retransmission_timeout};
+pub use retransmission::{Link, is_retransmitting, shorten_retransmission_timeout};
 #[cfg(feature = "turns")]
 pub use turns::in_turns;

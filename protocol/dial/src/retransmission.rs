@@ -1,9 +1,10 @@
-//! Shortens TCP's minimum retransmission timeout, by default 200 ms, on Linux 6.15 and later.
+//! TCP's retransmissions: whether they happen, and their minimum timeout. That is 200 ms, and can be shortened on
+//! Linux 6.15 and later.
 //!
 //! The timeout must exceed the time for which the other end delays an acknowledgement, or the last
 //! message before each pause is sent twice. Linux delays by 40 ms unless it is told otherwise.
 
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, RawFd};
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -31,4 +32,16 @@ pub fn shorten_retransmission_timeout(socket: &impl AsFd, link: Link) {
     linux::shorten(socket.as_fd(), link);
     #[cfg(not(target_os = "linux"))]
     let _ = (socket, link);
+}
+
+/// Returns whether the other host has left bytes unacknowledged for longer than the timeout; `None` if the system
+/// does not tell. A host acknowledges even while the receiving process is stalled.
+pub fn is_retransmitting(socket: RawFd) -> Option<bool> {
+    #[cfg(target_os = "linux")]
+    return linux::is_retransmitting(socket);
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        None
+    }
 }

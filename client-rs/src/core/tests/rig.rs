@@ -281,6 +281,7 @@ impl Rig {
                     self.arrived(conn, id, request);
                 }
             }
+            Output::Inspect { .. } => self.core.conn_stuck(self.now),
             Output::Close { conn } => {
                 self.conns.remove(&conn);
             }

@@ -295,6 +295,12 @@ impl Sim {
                         self.carry(client, conn, true, step);
                     }
                 }
+                Output::Inspect { conn } => {
+                    let is_line_silent = self.lines.get(&(client, conn)) != Some(&Line::Open);
+                    if is_line_silent || self.nodes.is_host_silent((client, conn), self.now) {
+                        self.clients[client].core.conn_stuck(self.now);
+                    }
+                }
                 Output::Close { conn } => {
                     self.lines.remove(&(client, conn));
                     self.authority.drop_conn(line_key(client, conn));

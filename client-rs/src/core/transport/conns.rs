@@ -72,6 +72,19 @@ impl Conns {
         let is_copy = |request: &InFlight| request.exchange() == Some(exchange);
         self.all().any(|conn| conn.has(is_copy))
     }
+
+    /// Returns the connection that has waited longest for an answer to a copy of this exchange's request.
+    pub(super) fn with_oldest_copy(&self, id: ExchangeId) -> Option<ConnId> {
+        let copies = self.all().flat_map(|conn| {
+            conn.in_flight.entries().filter_map(|(_, request)| match *request {
+                InFlight::Exchange { exchange, sent_at, .. } if exchange == id => {
+                    Some((sent_at, conn.id))
+                }
+                _ => None,
+            })
+        });
+        copies.min().map(|(_, conn)| conn)
+    }
 }
 
 impl Index<ConnId> for Conns {

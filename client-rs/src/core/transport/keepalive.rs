@@ -3,7 +3,7 @@
 use super::conn::{Conn, Lane, Role};
 use super::detector::Urgency;
 use super::nodes::Target;
-use super::{Class, ConnId, ExchangeId, Timer, Transport};
+use super::{Class, ConnId, ExchangeId, Output, Timer, Transport};
 use crate::clock::BootTime;
 
 impl<T> Transport<T> {
@@ -28,11 +28,27 @@ impl<T> Transport<T> {
         if self.now >= urgency.needed_by {
             return self.end_urgency(id);
         }
-        self.signal(|detector, context| detector.hurry(context, urgency));
+        // TCP has had the most time to deliver the oldest copy.
+        match self.conns.with_oldest_copy(id) {
+            Some(conn) => self.outputs.push_back(Output::Inspect { conn }),
+            None => self.signal(|detector, context| detector.hurry(context, urgency)),
+        }
         if self.exchanges[id].conn().is_none() {
             self.dispatch_soon(id);
         }
         self.timers.set(Timer::Hurry(id), urgency.next_try(self.now, &mut self.rng));
+    }
+
+    /// Handles the answer to `Output::Inspect` that the node's host does not acknowledge what it is sent.
+    pub(crate) fn conn_stuck(&mut self) {
+        for id in self.hurried_keepalives() {
+            let urgency = self.urgencies[&id];
+            self.signal(|detector, context| detector.hurry(context, urgency));
+        }
+    }
+
+    fn hurried_keepalives(&self) -> Vec<ExchangeId> {
+        self.urgencies.ids(|urgency| urgency.begins_at() <= self.now)
     }
 
     /// Opens a connection, whatever the address's pause. Earlier ones stay, because they may just be slow.
@@ -62,7 +78,7 @@ impl<T> Transport<T> {
         if self.conns[conn].lane == Lane::Stream {
             return;
         }
-        for id in self.urgencies.ids(|urgency| urgency.begins_at() <= self.now) {
+        for id in self.hurried_keepalives() {
             self.send_soon(id, conn);
         }
     }

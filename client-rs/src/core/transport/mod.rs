@@ -88,6 +88,8 @@ pub(crate) enum Output {
     Connect { conn: ConnId, addr: String },
     /// Call `take_output` and write the result.
     Write { conn: ConnId },
+    /// Call `conn_stuck` if TCP is retransmitting on this stream, or if that cannot be found out.
+    Inspect { conn: ConnId },
     /// Close the stream. Nothing more follows for this connection.
     Close { conn: ConnId },
 }

@@ -1,9 +1,9 @@
 //! The socket options, which no safe wrapper offers yet.
 #![allow(unsafe_code)]
 
-use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsRawFd as _, BorrowedFd, RawFd};
 
-use libc::{IPPROTO_TCP, c_int, socklen_t};
+use libc::{IPPROTO_TCP, TCP_INFO, c_int, socklen_t};
 
 use super::Link;
 
@@ -35,6 +35,17 @@ pub(super) fn shorten(socket: BorrowedFd<'_>, link: Link) {
 /// Returns whether the kernel lets a TCP socket have its own retransmission timeout.
 pub fn can_shorten_retransmission_timeout(socket: BorrowedFd<'_>) -> bool {
     get(socket, TCP_RTO_MIN_US).is_some() && set(socket, TCP_RTO_MIN_US, ALWAYS_ACCEPTED_US)
+}
+
+pub(super) fn is_retransmitting(socket: RawFd) -> Option<bool> {
+    // The first four fields of `struct tcp_info`.
+    let mut info = [0_u8; 4];
+    let (pointer, mut len) = (info.as_mut_ptr().cast(), info.len() as socklen_t);
+    // SAFETY: the kernel writes at most `len` bytes, which is the size of `info`.
+    let result = unsafe { libc::getsockopt(socket, IPPROTO_TCP, TCP_INFO, pointer, &raw mut len) };
+    let [_state, _congestion_state, retransmissions, probes] = info;
+    // What this host could not even send, for lack of a route or because of its firewall, is repeated as a probe.
+    (result == 0).then_some(retransmissions > 0 || probes > 0)
 }
 
 fn get(socket: BorrowedFd<'_>, option: c_int) -> Option<c_int> {
@@ -70,8 +81,7 @@ mod tests {
         let (fd, mut len) = (socket.as_raw_fd(), size_of_val(&info) as socklen_t);
         let pointer = info.as_mut_ptr().cast();
         // SAFETY: the kernel writes at most `len` bytes, which is the size of `info`.
-        let result =
-            unsafe { libc::getsockopt(fd, IPPROTO_TCP, libc::TCP_INFO, pointer, &raw mut len) };
+        let result = unsafe { libc::getsockopt(fd, IPPROTO_TCP, TCP_INFO, pointer, &raw mut len) };
         assert_eq!(result, 0);
         info[AT]
     }

@@ -68,7 +68,11 @@ impl Nodes {
     pub(super) fn connect(&mut self, line: (usize, ConnId), addr: &str, now: BootTime) -> bool {
         let node = addr.strip_prefix('n').and_then(|rest| rest.strip_suffix(":1"));
         self.at.insert(line, node.and_then(|node| node.parse().ok()).expect("a known address"));
-        !matches!(self.fault_at(line, now), Some((Fault::Silent, _)))
+        !self.is_host_silent(line, now)
+    }
+
+    pub(super) fn is_host_silent(&self, line: (usize, ConnId), now: BootTime) -> bool {
+        matches!(self.fault_at(line, now), Some((Fault::Silent, _)))
     }
 
     /// Adds the answering node's id to a reply.

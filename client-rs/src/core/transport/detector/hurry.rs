@@ -3,7 +3,11 @@
 //! After an outage, TCP may not retransmit for as long as the outage has lasted, and the pauses between
 //! connections grow alike. Only a new connection finds out at once that the network is back.
 //!
-//! Invariant: a node that is merely slow gets at most one handshake at a time, and none while it answers pings.
+//! But a new connection is no help against a node or a client that is merely stalled or overloaded. It would
+//! multiply the work just when time is shortest. So the detector hears of a keepalive only if that has not
+//! reached its node's host (`transport::keepalive`).
+//!
+//! Invariant: a node gets at most one handshake at a time, and none while it answers.
 
 use std::time::Duration;
 
@@ -24,13 +28,8 @@ pub(in crate::core::transport) struct Urgency {
 }
 
 impl Urgency {
-    /// From then on the nodes get pings.
+    /// From then on the keepalive is in a hurry. Until then, TCP's next retransmission would come in time.
     pub(in crate::core::transport) fn begins_at(self) -> BootTime {
-        self.needed_by.before(3 * self.attempt_timeout)
-    }
-
-    /// From then on those that do not answer get new connections.
-    fn redials_from(self) -> BootTime {
         self.needed_by.before(2 * self.attempt_timeout)
     }
 
@@ -47,7 +46,7 @@ impl Urgency {
 }
 
 impl Detector {
-    /// Signal: a keepalive is still unanswered at one of its tries.
+    /// Signal: at one of its tries, a keepalive has not reached any host.
     pub(in crate::core::transport) fn hurry(
         &mut self,
         context: &mut Context<'_>,
@@ -57,18 +56,12 @@ impl Detector {
         if now < self.hurried_at.after(urgency.shortest_pause()) {
             return;
         }
-        let needs_ping = |conn: &Conn| conn.is_ready && conn.unanswered_ping().is_none();
-        self.actions.extend(conns.ids(needs_ping).into_iter().map(Action::Ping));
-        if now < urgency.redials_from() {
-            return;
-        }
         self.hurried_at = now;
         let silent_before = now.before(self.rtt.hedge_delay().max(urgency.attempt_timeout / 2));
         let is_alive = |conn: &Conn| {
             let is_usable = conn.lane != Lane::Stream && conn.role != Role::Retired;
-            is_usable
-                && conn.has_reached_node
-                && conn.unanswered_ping().is_none_or(|sent| sent > silent_before)
+            let is_silent = !conn.in_flight.is_empty() && conn.last_heard <= silent_before;
+            is_usable && conn.has_reached_node && !is_silent
         };
         let needs_redial = |target: &Target| {
             let has_live_conn =

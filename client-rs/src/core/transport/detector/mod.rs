@@ -1,5 +1,6 @@
-//! The failure detector. It alone decides when to suspect a node, to probe, to hedge, to connect and to
-//! leave. It reads the nodes and the connections, and returns `Action`s.
+//! The failure detector. It decides when to suspect a node, to probe, to hedge and to leave, and when to open a
+//! connection that no request waits for. It reads the nodes and the connections, and returns `Action`s. Requests
+//! choose their own routes and pauses, by its findings (`route`, `retry`).
 //!
 //! | Signal | The node becomes | Action | In |
 //! |---|---|---|---|
@@ -15,8 +16,7 @@
 //! | a keepalive fails repeatedly | | connect to a further node | `dial` |
 //! | only one node is connected | | open a spare connection, unless there is a storm | |
 //! | a request had to take a detour | | open the direct connection, unless there is a storm | |
-//! | a keepalive has half of its TTL left | | ping all nodes | `hurry` |
-//! | it has a third left | | connect anew to each silent node in turn, ever more often | |
+//! | a keepalive has a third of its TTL left, and has not reached its host | | connect anew to each silent node in turn, ever more often | `hurry` |
 //!
 //! A *storm* follows the loss of a node, which thousands of clients notice at once. Their handshakes would
 //! delay the election and each other's keepalives, so for a random time each opens only what it must.

@@ -26,7 +26,7 @@ fn is_renewed_in_time(world: &mut World, ttl: Duration) -> bool {
 
 #[test]
 fn a_lease_outlasts_55_percent_of_its_ttl_even_if_one_node_stays_away() {
-    for fault in [Fault::Silent, Fault::Crashed, Fault::CutOff] {
+    for fault in [Fault::Silent, Fault::Frozen, Fault::Crashed, Fault::CutOff] {
         for ttl in [1_000, 2_000, 5_000, 15_000].map(ms) {
             for seed in 0..90 {
                 let nodes = [1, 3, 5][seed as usize % 3];
@@ -53,9 +53,11 @@ fn the_hurry_is_bounded_and_ends_with_the_lease() {
 }
 
 #[test]
-fn nodes_that_answer_pings_get_no_second_connection() {
-    let mut world = before_a_keepalive(3, 1, ms(2_000));
-    world.faults.extend((1..=3).map(|node| (node, Fault::CutOff)));
-    world.run(ms(2_000));
-    assert_eq!(world.dials.len(), 1, "only the third node is new");
+fn nodes_that_can_be_reached_get_no_second_connection() {
+    for fault in [Fault::Frozen, Fault::CutOff] {
+        let mut world = before_a_keepalive(3, 1, ms(2_000));
+        world.faults.extend((1..=3).map(|node| (node, fault)));
+        world.run(ms(1_200));
+        assert_eq!(world.dials.len(), 1, "{fault:?}: only the third node is new");
+    }
 }

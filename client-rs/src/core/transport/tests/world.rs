@@ -32,6 +32,8 @@ pub(super) const fn ms(ms: u64) -> Duration {
 pub(super) enum Fault {
     /// Packets are dropped.
     Silent,
+    /// The host acknowledges all packets, but the node does not run.
+    Frozen,
     /// Packets are rejected.
     Crashed,
     /// The node answers, but has no majority.
@@ -179,6 +181,12 @@ impl World {
                         link.arrives_at = arrives_at;
                     }
                 }
+                Output::Inspect { conn } => {
+                    if self.links[&conn].retransmission > FIRST_RETRANSMISSION {
+                        self.transport.conn_stuck();
+                        return self.drain();
+                    }
+                }
                 Output::Close { conn } => drop(self.links.remove(&conn)),
             }
         }
@@ -228,6 +236,9 @@ impl World {
             Some(Fault::Silent) => {
                 link.arrives_at = self.now.after(link.retransmission);
                 link.retransmission *= 2;
+            }
+            Some(Fault::Frozen) if link.is_open => {
+                link.arrives_at = self.now.after(self.round_trip);
             }
             _ => {
                 link.arrives_at = BootTime::NEVER;
