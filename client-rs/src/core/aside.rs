@@ -22,8 +22,9 @@
 //! the back of its session's lines instead, which ends the deadlock just as well. One side session is
 //! reserved for the oldest such acquire. If that one does not come free, the acquire gets a further one.
 //!
-//! Only if the cluster refuses side sessions can an acquire lose its places for ever. It stays twice as
-//! long after each refusal, which is enough for every queue that moves in its presence.
+//! An acquire can lose its places for ever in two cases. Endless waits for one of its keys may fill even the
+//! further side sessions. Or the cluster may refuse side sessions: then the acquire stays twice as long after each
+//! refusal, which is enough for every queue that moves in its presence.
 
 use std::time::Duration;
 

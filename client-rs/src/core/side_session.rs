@@ -21,6 +21,8 @@ use crate::clock::BootTime;
 const USUAL_SLOTS: usize = 4;
 /// Only the oldest applicant may use this slot, so that others cannot keep it out for ever.
 const RESERVED_SLOT: usize = USUAL_SLOTS - 1;
+/// With the further ones for stalled applicants.
+const SLOTS_MAX: usize = 2 * USUAL_SLOTS;
 /// An applicant gets a further slot if the reserved one takes nobody while it waits for this long. The
 /// waits in the usual slots may be endless.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
@@ -66,7 +68,7 @@ impl Core {
         let op = &self.ops[&id];
         let sides = &self.side_sessions[&op.session];
         let permitted_slots = if self.is_stalled(id) {
-            sides.slots.len() + 1
+            SLOTS_MAX
         } else if sides.applicants.first() == Some(&id) {
             USUAL_SLOTS
         } else {

@@ -167,6 +167,8 @@ fn a_free_key_does_not_get_slower_while_many_requests_lack_a_side_session() {
     for _ in 0..10 {
         assert!(is_served_within(&mut world, "z", ms(3_000)), "each request stays for 50 ms");
     }
+    world.run_for(ms(30_000));
+    assert_eq!(world.sessions_max, 1 + 8, "the tenant's other processes need sessions too");
 }
 
 #[test]
