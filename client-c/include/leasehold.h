@@ -83,8 +83,10 @@
  * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own. In each process,
  * opening the first client with TLS takes up to a tenth of a second, and a fork() waits for that.
  *
+ * SANDBOXES. TLS needs the system call getrandom. If a filter answers it with EPERM, the process aborts.
+ *
  * LINKING. Both libraries define only names that begin with `leasehold_`, so they work beside a
- * program's own OpenSSL or AWS-LC. Programs that were built with an older 0.x header run with newer
+ * program's own OpenSSL or AWS-LC. They allocate only with malloc, and have no destructors. Programs that were built with an older 0.x header run with newer
  * libraries of the same soname. For ThreadSanitizer, link the shared library, and use the suppressions
  * in share/libleasehold/tsan.supp.
  *

@@ -22,6 +22,16 @@ fn node() -> Cluster {
     Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts")
 }
 
+/// Also returns the address, with the files of a client.
+fn secure_node(spec: Spec) -> (Cluster, String) {
+    let spec = spec.secure().expect("keys are made");
+    let keys = spec.keys.clone().expect("it is secure");
+    let [ca, cert, key] = keys.variables().map(|(_, path)| path.display().to_string());
+    let node = Cluster::start(spec).expect("it starts");
+    let address = format!("{}?ca={ca}&cert={cert}&cert-key={key}", node.endpoint_list());
+    (node, address)
+}
+
 /// Runs a program beside a node. It must print no error, and leave none of these keys taken.
 fn ends_cleanly(name: &str, build_as: Build, keys: &[&str]) -> Output {
     let program = build(&source(name), build_as);
@@ -115,13 +125,10 @@ fn tls_works_beside_openssl_and_forks() {
         return skipped("OpenSSL's headers are not installed");
     }
     let _slot = beside_others();
-    let spec = Spec { nodes: 1, proxied_clients: true, ..Spec::default() }.secure().unwrap();
-    let keys = spec.keys.clone().unwrap();
-    let [ca, cert, key] = keys.variables().map(|(_, path)| path.display().to_string());
-    let node = Cluster::start(spec).unwrap();
+    let spec = Spec { nodes: 1, proxied_clients: true, ..Spec::default() };
+    let (node, address) = secure_node(spec);
     let proxy = node.links().client(1).unwrap();
     proxy.record();
-    let address = format!("{}?ca={ca}&cert={cert}&cert-key={key}", node.endpoint_list());
     for library in ["libleasehold.so", "libleasehold.a"] {
         let (mut gcc, program) = (compiler(Build::CShared), work_dir().join("encrypted"));
         gcc.arg(source("encrypted.c")).args(["-x", "none"]).arg(lib_dir().join(library));
@@ -130,6 +137,47 @@ fn tls_works_beside_openssl_and_forks() {
     }
     let groups = groups(proxy);
     assert!(!groups.is_empty() && groups.iter().all(|group| *group == POST_QUANTUM), "{groups:x?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn tls_works_beside_other_allocators_and_while_the_process_ends() {
+    let allocator = work_dir().join("liballocator.so");
+    let mut gcc = compiler(Build::CShared);
+    run(gcc.arg(source("allocator.c")).args(["-shared", "-fPIC", "-o"]).arg(&allocator));
+    let _slot = beside_others();
+    let (_node, address) = secure_node(Spec { nodes: 1, ..Spec::default() });
+    for name in ["ending.c", "after_exit.c"] {
+        for library in ["libleasehold.so", "libleasehold.a"] {
+            let (mut gcc, program) = (compiler(Build::CShared), work_dir().join("guest"));
+            gcc.arg(source(name)).args(["-x", "none"]).arg(lib_dir().join(library));
+            gcc.arg("-Wl,--no-as-needed").arg(&allocator);
+            run(gcc.args(["-lm", "-ldl", "-o"]).arg(&program));
+            assert_eq!(run(command(&program).arg(&address)).stdout(), "ended\n", "{name}, {library}");
+        }
+    }
+}
+
+/// Any other name could be found in one process and not in another, and so change what the library does there.
+#[test]
+fn the_libraries_take_only_the_systems_functions_from_their_host() {
+    let undefined = |flag, file| {
+        let mut nm = Command::new("nm");
+        let listed =
+            run(nm.args([flag, "--undefined-only", "-j"]).arg(lib_dir().join(file))).stdout();
+        listed.lines().filter(|line| !line.ends_with(':')).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let of_startup_files =
+        ["__gmon_start__", "_ITM_registerTMCloneTable", "_ITM_deregisterTMCloneTable"];
+    let of_shared = undefined("--dynamic", "libleasehold.so");
+    assert!(of_shared.iter().any(|name| name.starts_with("malloc@")), "{of_shared:?}");
+    for name in &of_shared {
+        let is_of_system = name.contains("@GLIBC_") || name.contains("@GCC_");
+        assert!(is_of_system || of_startup_files.contains(&name.as_str()), "{name}");
+    }
+    let of_static = undefined("--extern-only", "libleasehold.a");
+    let is_of_allocator = |name: &&String| name.contains("OPENSSL") || name.starts_with("sdalloc");
+    assert_eq!(of_static.iter().find(is_of_allocator), None);
 }
 
 #[test]
