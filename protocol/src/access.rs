@@ -13,11 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{LeaseId, NodeId, Number, ShardId};
 use crate::packed::{Each, Packed, Second};
-
-/// Ends the message with which a node refuses a credential that the policy lacks.
-pub const OF_THE_POLICY: &str = " of the access policy";
-/// Begins a line of `Applied::changes` that names something which stays as it is.
-pub const UNCHANGED: &str = "= ";
+pub use crate::texts::{OF_THE_POLICY, UNCHANGED};
 
 /// A request about who may use the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

@@ -40,4 +40,5 @@ mod scratch;
 pub mod shard;
 #[doc(hidden)]
 pub mod sorted;
+pub mod texts;
 pub mod watch;

@@ -8,6 +8,7 @@ mod hostile;
 mod hostile_peers;
 mod news;
 mod operator;
+mod texts;
 
 use leasehold_testkit::hostile::Counting;
 

@@ -2,16 +2,8 @@
 //!
 //! Only peers that have proved the cluster secret get a `Setting::digest`. The texts reach every client.
 
+pub use leasehold_protocol::texts::{PERMISSIONS_IGNORED, RISK, SLOW_FAILOVER};
 use rkyv::{Archive, Deserialize, Serialize};
-
-/// The entry of `ActiveSettings::unapplied` for a permissions file that is newer than the policy's
-/// edition, and differs from it. Whoever wrote the file may believe that a credential is revoked.
-pub const PERMISSIONS_IGNORED: &str = "the access policy overrides the changed permissions file";
-
-/// The name of each entry of `ActiveSettings::shared` that shows one of `Notes::risks`. Its digest is 0.
-pub const RISK: &str = "risk";
-/// The same for the warning that short TTLs would not outlast a failover.
-pub const SLOW_FAILOVER: &str = "slow-failover";
 
 /// What a node runs with.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]

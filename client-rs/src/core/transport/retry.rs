@@ -9,6 +9,7 @@ use std::time::Duration;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::reply::Reply;
+use leasehold_protocol::texts::{ON_ONE_CONNECTION, REQUESTS_PER_SECOND};
 
 use super::{Class, Refusal};
 use crate::core::rng::{Backoff, Rng};
@@ -65,7 +66,7 @@ impl Scope {
         let Reply::Error(error) = &refusal.reply else { return Self::Request };
         // All quotas have one code, so only the text tells a rate from a number of locks or sessions.
         let is_rate = || {
-            ["requests per second", "on one connection"]
+            [REQUESTS_PER_SECOND, ON_ONE_CONNECTION]
                 .iter()
                 .any(|text| error.message.contains(text))
         };
