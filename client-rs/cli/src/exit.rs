@@ -20,7 +20,8 @@ use std::io;
 
 use leasehold::Error;
 use leasehold::error::{ErrorClass, ErrorCode};
-use leasehold_protocol::access::OF_THE_POLICY;
+use leasehold_dial::LARGE_PACKETS_HINT;
+use leasehold_protocol::texts::OF_THE_POLICY;
 use serde_json::{Value, json};
 
 /// Of `status`: the cluster works, but not all of its nodes do.
@@ -64,9 +65,12 @@ Exit codes:
 
 Times need a unit: 500ms, 15s, 2m, 1h, 1d, 1.5s, 1m30s.";
 
-/// Returns what to do next about an error with this name, if one thing helps in most cases.
-pub(super) fn next_step(error: &str) -> Option<&'static str> {
+/// Returns what to do next about an error with this name and message, if one thing helps in most cases.
+pub(super) fn next_step(error: &str, message: &str) -> Option<&'static str> {
     Some(match ErrorCode::from_name(error)? {
+        ErrorCode::UNREACHABLE if message.contains(LARGE_PACKETS_HINT) => {
+            "The port is open. See \"A TLS handshake gets no answer\" in docs/operate/troubleshoot.md."
+        }
         ErrorCode::UNREACHABLE => {
             "LEASEHOLD_ENDPOINTS or --endpoints must name client ports of nodes, by default 7400. \
              To start a cluster on this machine: `leaseholdd dev`."
@@ -113,7 +117,7 @@ impl CliError {
     /// See `next_step`.
     pub(super) fn next_step(&self) -> Option<&'static str> {
         match self {
-            Self::Failed(error) => next_step(error.code().name()),
+            Self::Failed(error) => next_step(error.code().name(), error.message()),
             _ => None,
         }
     }

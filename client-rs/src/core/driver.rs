@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::exchange::Tag;
 use super::transport::Transport;
-use super::{ConnId, Core, Greeting};
+use super::{ConnId, Core, Greeting, StreamState};
 use crate::clock::BootTime;
 use crate::config::Credentials;
 use crate::error::Failure;
@@ -24,8 +24,8 @@ impl Core {
         result
     }
 
-    pub(crate) fn conn_reached(&mut self, conn: ConnId) {
-        self.transport.conn_reached(conn);
+    pub(crate) fn conn_reached(&mut self, conn: ConnId, state: StreamState) {
+        self.transport.conn_reached(conn, state);
     }
 
     pub(crate) fn conn_up(&mut self, now: BootTime, conn: ConnId) {

@@ -100,7 +100,7 @@ pub(crate) use self::reports::LeaseReport;
 use self::session::Session;
 use self::table::Table;
 use self::timers::Timers;
-pub(crate) use self::transport::{ConnId, Greeting, Output, Timing};
+pub(crate) use self::transport::{ConnId, Greeting, Output, StreamState, Timing};
 use self::transport::{ExchangeId, Transport};
 use crate::clock::BootTime;
 use crate::config::Credentials;

@@ -16,7 +16,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use super::Engine;
 use super::keyring::Keys;
 use crate::clock::BootTime;
-use crate::core::{ConnId, Greeting};
+use crate::core::{ConnId, Greeting, StreamState};
 use crate::error::Failure;
 
 /// How long a connection waits for the first answer of DNS. Calls have their own deadlines.
@@ -60,11 +60,15 @@ pub(super) async fn open(
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     shorten_retransmission_timeout(&socket, Link::ToNode);
     let stream = socket.connect(addr).await?;
-    engine.lock().core.conn_reached(conn);
+    let report = |state| engine.lock().core.conn_reached(conn, state);
+    report(StreamState::Open);
     stream.set_nodelay(true)?;
     #[cfg(feature = "__tls")]
     if let Some(tls) = &keys.tls {
-        return Ok(Stream::Tls(Box::new(tls.connect(stream).await?)));
+        report(StreamState::Encrypting);
+        let stream = tls.connect(stream).await?;
+        report(StreamState::Open);
+        return Ok(Stream::Tls(Box::new(stream)));
     }
     let sends_token = !keys.credentials.token.is_empty();
     if sends_token && !stream.peer_addr()?.ip().to_canonical().is_loopback() {

@@ -30,3 +30,7 @@ pub use retransmission::can_shorten_retransmission_timeout;
 pub use retransmission::{Link, is_retransmitting, shorten_retransmission_timeout};
 #[cfg(feature = "turns")]
 pub use turns::in_turns;
+
+/// For errors of a TLS handshake that TCP has let begin. A hello with a post-quantum key share fills more than one packet.
+pub const LARGE_PACKETS_HINT: &str =
+    "the path may also lose large packets, such as the TLS hello: check its MTU and firewalls";

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_dial::Name;
+use leasehold_dial::{LARGE_PACKETS_HINT, Name};
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::{self, Foreign, Header, PREFIX_LEN};
@@ -233,8 +233,10 @@ impl Net for NodeNet {
                 Ok(plain(TcpNet.connect(addr).await?, Vec::new()))
             }
             Err(error) if hung_up(&error) => {
-                let text = "it ended the connection instead of answering the TLS handshake: does it \
-                            use TLS?";
+                let text = format!(
+                    "it ended the connection instead of answering the TLS handshake: does it use \
+                     TLS? ({LARGE_PACKETS_HINT})"
+                );
                 Err(io::Error::new(io::ErrorKind::InvalidData, text))
             }
             dialled => dialled,

@@ -99,6 +99,20 @@ fn restart(cluster: &mut Cluster, id: u64, keys: &Keys, mode: &str) {
 }
 
 #[test]
+fn a_hello_that_gets_no_answer_names_large_packets() {
+    let keys = keys();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = silent.local_addr().expect("it is bound").port();
+    for host in ["127.0.0.1", "localhost"] {
+        let plain = Config::new(&format!("{host}:{port}")).expect("an address");
+        let plain = plain.connect_timeout(FAILS_WITHIN / 4).call_timeout(FAILS_WITHIN);
+        let why = |config| lock(config, "key").err().expect("nobody answers").to_string();
+        let (encrypted, plain) = (why(keys.apply(plain.clone())), why(plain));
+        assert!(encrypted.contains("MTU") && !plain.contains("MTU"), "{encrypted}; {plain}");
+    }
+}
+
+#[test]
 fn a_running_cluster_changes_over() {
     let _slot = process::beside_others();
     let keys = keys();

@@ -14,7 +14,7 @@ pub(crate) fn note(json: bool, object: &Value, text: &str) {
 pub(super) fn note_failure(json: bool, error: &Value) {
     let text = |field: &str| error[field].as_str().unwrap_or_default();
     note(json, error, &format!("{}: {}", text("error"), text("message")));
-    if let (false, Some(step)) = (json, next_step(text("error"))) {
+    if let (false, Some(step)) = (json, next_step(text("error"), text("message"))) {
         hint(step);
     }
 }

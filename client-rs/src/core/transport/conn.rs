@@ -39,6 +39,16 @@ pub(super) enum Role {
     Retired,
 }
 
+/// How far the driver has come with a connection's byte stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StreamState {
+    Dialing,
+    /// TCP has connected, and the TLS handshake has not ended.
+    #[cfg_attr(not(feature = "__tls"), allow(dead_code))]
+    Encrypting,
+    Open,
+}
+
 /// The meaning of a request id on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InFlight {
@@ -87,8 +97,7 @@ pub(super) struct Conn {
     waits: usize,
     /// Exchanges that wait for the connection to be set up.
     pub(super) parked: BTreeSet<ExchangeId>,
-    /// Whether TCP has connected.
-    pub(super) has_reached_node: bool,
+    pub(super) stream: StreamState,
     /// Whether the handshake has succeeded.
     pub(super) is_ready: bool,
     /// The driver was asked to write and has not fetched the output yet.
@@ -111,7 +120,7 @@ impl Conn {
             in_flight: SortedMap::default(),
             waits: 0,
             parked: BTreeSet::new(),
-            has_reached_node: false,
+            stream: StreamState::Dialing,
             is_ready: false,
             writing: false,
         }

@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
+use leasehold_dial::LARGE_PACKETS_HINT;
 use leasehold_protocol::conn::{ClientConn, ClientEvent, CloseReason, RequestError};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::reply::{FAST_FAILOVER, Reply, ServerHello};
 use leasehold_protocol::request::Request;
 
-use super::conn::{Conn, InFlight, Lane, Role};
+use super::conn::{Conn, InFlight, Lane, Role, StreamState};
 use super::detector::Detector;
 use super::exchange::State;
 use super::nodes::Target;
@@ -38,10 +39,10 @@ impl Greeting {
 }
 
 impl<T> Transport<T> {
-    /// Records that TCP has connected, for a driver that has more to do before `conn_up` or `conn_greeted`.
-    pub(crate) fn conn_reached(&mut self, conn: ConnId) {
+    /// Records the progress of a driver that has more to do before `conn_up` or `conn_greeted`.
+    pub(crate) fn conn_reached(&mut self, conn: ConnId, state: StreamState) {
         if let Some(link) = self.conns.get_mut(conn) {
-            link.has_reached_node = true;
+            link.stream = state;
         }
     }
 
@@ -52,7 +53,7 @@ impl<T> Transport<T> {
             return self.outputs.push_back(Output::Close { conn });
         };
         link.quiet_since(self.now);
-        link.has_reached_node = true;
+        link.stream = StreamState::Open;
         link.wire = Some(wire);
         self.wants_write(conn);
     }
@@ -78,7 +79,7 @@ impl<T> Transport<T> {
             return self.outputs.push_back(Output::Close { conn });
         };
         link.quiet_since(greeting.sent_at);
-        link.has_reached_node = true;
+        link.stream = StreamState::Open;
         link.wire = Some(greeting.wire);
         link.greeting = Some(Box::new(greeting.answer));
         self.reading = Some(conn);
@@ -232,6 +233,11 @@ impl<T> Transport<T> {
     fn lose_conn(&mut self, conn: ConnId, why: &Failure) {
         self.timers.cancel(Timer::Conn(conn));
         let Some(mut link) = self.conns.remove(conn) else { return };
+        let is_hello_unanswered =
+            link.stream == StreamState::Encrypting && why.code == ErrorCode::UNREACHABLE;
+        let with_hint = is_hello_unanswered
+            .then(|| Failure::unreachable(format!("{}; {LARGE_PACKETS_HINT}", why.message)));
+        let why = with_hint.as_ref().unwrap_or(why);
         self.signal(|detector, context| detector.disconnected(context, &link, why));
         link.parked.extend(link.open_exchanges());
         for id in link.parked {

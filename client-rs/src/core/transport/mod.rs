@@ -46,6 +46,7 @@ use self::backlog::{Queue, QueueKey};
 use self::cluster::Connecting;
 #[cfg(test)]
 pub(crate) use self::cluster::GONE_AFTER;
+pub(crate) use self::conn::StreamState;
 pub(crate) use self::connect::Greeting;
 use self::conns::Conns;
 use self::detector::{Detector, Urgency};

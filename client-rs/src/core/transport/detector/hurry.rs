@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::{Action, Context, Detector};
 use crate::clock::BootTime;
 use crate::core::rng::Rng;
-use crate::core::transport::conn::{Conn, Lane, Role};
+use crate::core::transport::conn::{Conn, Lane, Role, StreamState};
 use crate::core::transport::nodes::Target;
 
 /// The least time between two new connections, however many keepalives are late.
@@ -61,7 +61,7 @@ impl Detector {
         let is_alive = |conn: &Conn| {
             let is_usable = conn.lane != Lane::Stream && conn.role != Role::Retired;
             let is_silent = !conn.in_flight.is_empty() && conn.last_heard <= silent_before;
-            is_usable && conn.has_reached_node && !is_silent
+            is_usable && conn.stream != StreamState::Dialing && !is_silent
         };
         let needs_redial = |target: &Target| {
             let has_live_conn =
