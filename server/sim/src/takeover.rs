@@ -111,7 +111,7 @@ impl Scene<'_> {
             let fault = with_leader
                 .then(|| SimRt::spawn(fail_leader(self.round.cluster.clone(), fault_time)));
             hold = match step {
-                Seen::StandbyTookOver => self.fail_primary(&hold, with_leader).await?,
+                Seen::StandbyTookOver => self.fail_primary(&hold).await?,
                 Seen::ShortLockKept => hold,
                 _ => self.switch_over(hold, step == Seen::SwitchedOver).await?,
             };
@@ -229,20 +229,20 @@ impl Scene<'_> {
         program.lease
     }
 
-    async fn fail_primary(&mut self, hold: &Hold, with_leader: bool) -> Checked<Hold> {
+    async fn fail_primary(&mut self, hold: &Hold) -> Checked<Hold> {
         let world = &self.round.cluster.world;
         let failed_ns = world.now_ns();
         let least = self.remaining(hold).await + margin(self.ttl).saturating_sub(DRIFT);
         self.silence(0);
-        let may_move_again = self.round.cluster.params.even_priority > 0;
-        let most = match (with_leader, may_move_again) {
-            (false, _) => self.ttl * 5 / 4,
-            (true, false) => self.ttl * 7 / 4,
-            // The new leader may hand over to a preferred node before it has recorded the remaining time.
-            (true, true) => self.ttl * 7 / 4 + self.ttl / 2,
-        };
-        let next = self.await_grant(most).await?;
+        // Each new leader may begin before the remaining time is recorded. The second is a preferred node.
+        let limits = [0, 1, 2].map(|moves| self.ttl * 5 / 4 + self.ttl / 2 * moves);
+        let next = self.await_grant(limits[2]).await?;
         let took = Duration::from_nanos(world.now_ns() - failed_ns);
+        let leaderships = self.round.cluster.leaderships.borrow();
+        let moves = leaderships.iter().filter(|led| led.at_ns >= failed_ns).count();
+        if took > limits[moves.min(2)] {
+            return Err(format!("the lock moved only after {took:?}, with {moves} new leaders"));
+        }
         if took < least || next.token() <= hold.token() {
             return Err(format!("G3: the lock moved after {took:?}, but lasted for {least:?}"));
         }
