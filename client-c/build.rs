@@ -16,7 +16,9 @@ fn main() {
         let package = env::var("CARGO_MANIFEST_DIR").expect("Cargo sets it");
         println!("cargo::rustc-cdylib-link-arg=-T{package}/no-destructors.ld");
     } else {
-        println!("cargo::warning=with this linker, TLS in libleasehold.so can abort an exiting process");
+        println!(
+            "cargo::warning=with this linker, TLS in libleasehold.so can abort an exiting process"
+        );
     }
 }
 

@@ -153,7 +153,11 @@ fn tls_works_beside_other_allocators_and_while_the_process_ends() {
             gcc.arg(source(name)).args(["-x", "none"]).arg(lib_dir().join(library));
             gcc.arg("-Wl,--no-as-needed").arg(&allocator);
             run(gcc.args(["-lm", "-ldl", "-o"]).arg(&program));
-            assert_eq!(run(command(&program).arg(&address)).stdout(), "ended\n", "{name}, {library}");
+            assert_eq!(
+                run(command(&program).arg(&address)).stdout(),
+                "ended\n",
+                "{name}, {library}"
+            );
         }
     }
 }

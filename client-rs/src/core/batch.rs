@@ -24,6 +24,7 @@ use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use super::cell::{LeaseCell, RiskCause};
 use super::exchange::Owner;
 use super::lease::Lease;
+use super::limit::Limit;
 use super::renew::renewal_time;
 use super::rng::Jitter;
 use super::{BatchId, Core, ExchangeId, LeaseKey, Timer};
@@ -94,7 +95,7 @@ impl Core {
     /// Returns a batch that is due at this time, or a few nanoseconds before. It may be a new one.
     fn batch_with_room(&mut self, shard: ShardId, mut at: BootTime) -> BatchId {
         while let Some(id) = self.renewals.get(&(shard, at)) {
-            if self.batches[id].members.len() < RENEW_BATCH_MAX {
+            if self.batches[id].members.len() < Limit::RenewalBatch.of(RENEW_BATCH_MAX) {
                 return *id;
             }
             at.0 -= 1;
@@ -164,7 +165,8 @@ impl Core {
         let (shard, soon) = (batch.shard, self.now.after(batch.members[0].ttl / 16));
         while let Some((_, &next)) =
             self.renewals.range((shard, BootTime(0))..=(shard, soon)).next()
-            && batch.members.len() + self.batches[&next].members.len() <= RENEW_BATCH_MAX
+            && batch.members.len() + self.batches[&next].members.len()
+                <= Limit::RenewalBatch.of(RENEW_BATCH_MAX)
         {
             let merged = self.take_batch(next).expect("just found");
             merged.members.iter().for_each(|member| member.cell.set_calm(false));

@@ -42,6 +42,7 @@ mod latency;
 mod lease;
 pub(crate) mod lease_state;
 mod leftover;
+mod limit;
 mod line;
 mod member;
 mod numbers;

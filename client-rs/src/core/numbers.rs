@@ -9,6 +9,8 @@
 
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::limits::{ACKS_MAX, OPEN_WAITS_MAX, WINDOW};
+
+use super::limit::Limit;
 use leasehold_protocol::sorted::SortedSet;
 
 /// Number of command numbers that one acquire reserves.
@@ -43,7 +45,7 @@ impl Numbers {
     /// wait.
     pub(crate) fn take(&mut self) -> Option<Number> {
         let number = self.next;
-        if self.is_window_full() || self.waiting.len() >= OPEN_WAITS_MAX {
+        if self.is_window_full() || self.waiting.len() >= Limit::OpenWaits.of(OPEN_WAITS_MAX) {
             return None;
         }
         self.next += STRIDE;
@@ -52,14 +54,18 @@ impl Numbers {
     }
 
     /// Whether a new acquire must wait for the answers to earlier commands.
-    pub(crate) const fn is_window_full(&self) -> bool {
-        self.next + STRIDE - 1 > self.floor + WINDOW
+    pub(crate) fn is_window_full(&self) -> bool {
+        self.next + STRIDE - 1 > self.window_end()
+    }
+
+    fn window_end(&self) -> u64 {
+        self.floor + Limit::Numbers.of(WINDOW as usize) as u64
     }
 
     /// Returns the number of a change of a hold; `None` while the window is full.
     pub(crate) fn take_single(&mut self) -> Option<Number> {
         let number = self.next;
-        if number > self.floor + WINDOW {
+        if number > self.window_end() {
             return None;
         }
         self.next += 1;
@@ -111,7 +117,7 @@ impl Numbers {
     /// Each result is acknowledged by one command at a time; see `put_back`.
     pub(crate) fn stamp(&mut self) -> (Number, Vec<Number>) {
         let mut acks = Vec::new();
-        while acks.len() < ACKS_MAX
+        while acks.len() < Limit::Acks.of(ACKS_MAX)
             && let Some(number) = self.unacknowledged.first().copied()
             && number <= self.floor
         {

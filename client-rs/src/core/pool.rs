@@ -18,6 +18,7 @@ use leasehold_protocol::limits::LEASE_CLAIMS_MAX;
 
 use super::acquire::{AcquireRequest, Op};
 use super::lease::Lease;
+use super::limit::Limit;
 use super::session::Role;
 use super::{ClassId, Core, IdTable, Key, OpId, SessionId, Timer};
 use crate::LeaseState;
@@ -305,7 +306,9 @@ impl Core {
         let Some(lease) = self.lease_of_member(class, member) else {
             return class.members.contains_key(&member);
         };
-        let Some(line) = lease.lines.get(key) else { return lease.lines.len() < KEYS_MAX };
+        let Some(line) = lease.lines.get(key) else {
+            return lease.lines.len() < Limit::KeysPerMember.of(KEYS_MAX);
+        };
         line.waiting.is_empty()
             && line.ahead.iter().all(|op| self.ops[op].awaits_last_reply(self.now))
     }

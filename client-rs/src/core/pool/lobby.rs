@@ -15,6 +15,7 @@ use leasehold_protocol::ids::Mode;
 use super::{Class, PoolKind};
 use crate::LeaseState;
 use crate::core::acquire::{AcquireRequest, Wait};
+use crate::core::limit::Limit;
 use crate::core::line::Line;
 use crate::core::{ClassId, Core, Key, OpId, Options, SessionId};
 use crate::error::Failure;
@@ -121,7 +122,7 @@ impl Core {
             return vec![next];
         }
         let is_represented = class.lines_up(&ahead.options) && ahead.grant.is_none();
-        if is_represented || line.waiting.len() > MOVES_MAX {
+        if is_represented || line.waiting.len() > Limit::LobbyMoves.of(MOVES_MAX) {
             return Vec::new();
         }
         line.waiting.values().copied().collect()

@@ -3,8 +3,16 @@
 use std::fs;
 use std::path::Path;
 
-const ALLOWED: [&str; 7] =
-    ["clock", "config", "error", "core::id_table", "core::rng", "core::timers", "core::transport"];
+const ALLOWED: [&str; 8] = [
+    "clock",
+    "config",
+    "error",
+    "core::id_table",
+    "core::limit",
+    "core::rng",
+    "core::timers",
+    "core::transport",
+];
 
 /// `depth` is the number of `super`s that lead out of the transport from a file of this directory.
 fn check(directory: &Path, depth: usize) {

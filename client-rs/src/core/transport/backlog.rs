@@ -21,6 +21,7 @@ use super::exchange::{Class, Exchange, State};
 use super::window::Window;
 use super::{ConnId, ExchangeId, Transport, keeps_out, retry};
 use crate::clock::BootTime;
+use crate::core::limit::Limit;
 use crate::error::Failure;
 
 /// The most blocking requests in flight while control requests wait for room. Those end what these
@@ -72,8 +73,8 @@ impl Queue {
         }
     }
 
-    const fn has_room(&self) -> bool {
-        self.permits_taken < self.window.size()
+    fn has_room(&self) -> bool {
+        self.permits_taken < Limit::Window.of(self.window.size())
     }
 }
 

@@ -10,6 +10,7 @@ use leasehold_protocol::sorted::SortedMap;
 use super::nodes::Target;
 use super::{Class, ConnId, ExchangeId};
 use crate::clock::BootTime;
+use crate::core::limit::Limit;
 
 /// Ids that blocking requests leave to the others, and that those leave to pings.
 const IDS_FOR_OTHERS: usize = 256;
@@ -128,12 +129,13 @@ impl Conn {
 
     #[inline]
     pub(super) fn has_room(&self, class: Class) -> bool {
-        match class {
+        let reserved = match class {
             // The protocol has a reserve for keepalives, and nodes limit the streams.
-            Class::Keepalive | Class::Stream => true,
-            Class::Blocking => self.in_flight.len() < IN_FLIGHT_MAX - IDS_FOR_OTHERS,
-            _ => self.in_flight.len() < IN_FLIGHT_MAX - IDS_FOR_PINGS,
-        }
+            Class::Keepalive | Class::Stream => return true,
+            Class::Blocking => IDS_FOR_OTHERS,
+            _ => IDS_FOR_PINGS,
+        };
+        self.in_flight.len() < Limit::RequestsPerConn.of(IN_FLIGHT_MAX - reserved)
     }
 
     /// Whether any open request fits.

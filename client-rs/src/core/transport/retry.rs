@@ -66,9 +66,7 @@ impl Scope {
         let Reply::Error(error) = &refusal.reply else { return Self::Request };
         // All quotas have one code, so only the text tells a rate from a number of locks or sessions.
         let is_rate = || {
-            [REQUESTS_PER_SECOND, ON_ONE_CONNECTION]
-                .iter()
-                .any(|text| error.message.contains(text))
+            [REQUESTS_PER_SECOND, ON_ONE_CONNECTION].iter().any(|text| error.message.contains(text))
         };
         match error.code {
             ErrorCode::BUSY | ErrorCode::TOO_MANY_IN_FLIGHT => Self::Load,

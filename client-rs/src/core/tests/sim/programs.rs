@@ -1,6 +1,6 @@
 //! Random programs that cross every kind of request with every way of ending it.
 //!
-//! A seed chooses a `Plan`: some features, and a few processes whose tasks lock keys in byte order. Each
+//! A seed chooses a `Plan`: some features, small limits, and a few processes whose tasks lock keys in byte order. Each
 //! program has four phases:
 //!
 //! 1. The tasks work amid the plan's faults. Processes pause, hang, close and exit.
@@ -27,10 +27,11 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use self::judge::{Judge, Rule};
 use self::plan::{Feature, Plan, pick};
 use self::process::{Life, Process};
-use self::task::Task;
+use self::task::{Role, Task};
 use super::{Sim, Step, label, line_key};
 use crate::clock::BootTime;
 use crate::core::tests::rig::ms;
+use crate::core::transport::Exchange;
 
 /// How often tasks report progress, and something may befall a process.
 const BEAT: Duration = ms(50);
@@ -64,6 +65,9 @@ impl Program {
     fn new(seed: u64, is_traced: bool) -> Self {
         let mut sim = Sim::without_clients(seed);
         let plan = Plan::new(&mut sim.rng);
+        for (limit, size) in plan.limits {
+            limit.lower(size);
+        }
         sim.calm = true;
         sim.shards = plan.shards;
         sim.inbox = Some(VecDeque::new());
@@ -145,6 +149,9 @@ impl Program {
         let running: Vec<usize> = self.running_processes().collect();
         for &process in &running {
             self.close_session(process, false);
+            if let Some(bystander) = self.processes[process].bystander {
+                self.call(process, |core, now| core.close_session(now, bystander));
+            }
         }
         let is_empty = self.run_until(ms(30_000), |program| {
             let state = &program.sim.authority.state;
@@ -227,6 +234,7 @@ impl Program {
         self.sim.step(step);
         if let Some(process) = receiver {
             self.note_leases(process);
+            self.cancel_in_backlog(process);
             self.exit_if_client_is_closed(process);
         }
     }
@@ -256,6 +264,7 @@ impl Program {
         self.judge.check_deadlines(&self.tasks);
         for process in 0..self.processes.len() {
             self.process_beat(process);
+            self.judge_waits(process);
         }
         if self.happens(Feature::Shortages, 4) {
             let shortages = [
@@ -265,6 +274,10 @@ impl Program {
                 ErrorCode::BUSY,
             ];
             self.shortage = self.shortage.is_none().then(|| pick(&mut self.sim.rng, &shortages));
+        }
+        if self.happens(Feature::Resyncs, 5) {
+            let notices = self.sim.authority.resync();
+            self.sim.deliver(notices);
         }
         if self.happens(Feature::SwitchOvers, 10) {
             self.switch_over();
@@ -277,6 +290,19 @@ impl Program {
     /// Decides whether a fault of this kind happens now.
     fn happens(&mut self, feature: Feature, percent: u64) -> bool {
         self.phase == Phase::Faults && self.plan.has(feature) && self.sim.chance(percent)
+    }
+
+    /// A request is in the backlog for only a moment, which a cancel at a random time would hardly meet.
+    fn cancel_in_backlog(&mut self, process: usize) {
+        for index in self.tasks_of(process) {
+            let core = &self.sim.clients[process].core;
+            let Task { role, request, .. } = self.tasks[index];
+            let exchange = request.and_then(|op| core.exchange(core.ops.get(&op)?.exchange?));
+            let is_backlogged = exchange.is_some_and(Exchange::is_backlogged);
+            if role == Role::Worker && is_backlogged && self.happens(Feature::Cancels, 15) {
+                self.tasks[index].due = self.sim.now;
+            }
+        }
     }
 
     /// An operator chooses a key's last waiter, and the holder ends its work.

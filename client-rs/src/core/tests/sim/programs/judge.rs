@@ -40,6 +40,8 @@ pub(super) enum Rule {
     NoNeedlessFailure,
     /// A stuck or closed session loses all its locks.
     SessionEndsWhole,
+    /// A client that keeps a lease knows of all its waits. Any other would get a lock that nobody uses.
+    NoWaitIsForgotten,
     NobodyStarves,
     WaitingIsQuiet,
     /// The cluster never refuses a request for its number (G5).
@@ -320,6 +322,21 @@ impl Program {
         );
     }
 
+    pub(super) fn judge_waits(&mut self, process: usize) {
+        if self.processes[process].life != Life::Running {
+            return;
+        }
+        let core = &self.sim.clients[process].core;
+        for key in core.leases.ids(|lease| lease.closing.is_none()) {
+            let claims = core.leases[&key].id.and_then(|id| self.sim.authority.state.holds(id));
+            for number in claims.into_iter().flat_map(|claims| claims.waits) {
+                let is_known = core.ops.any(|op| op.lease == key && op.number == Some(number));
+                let details = format_args!("{number:?} of process {process}");
+                self.judge.demand(is_known, Rule::NoWaitIsForgotten, details);
+            }
+        }
+    }
+
     /// Judges a process at the end of a hang.
     pub(super) fn judge_hang(&mut self, process: usize, since: BootTime) {
         let now = self.sim.now;
@@ -333,7 +350,9 @@ impl Program {
                 && hold.cell.lost() == Some(LossCause::Expired)
         };
         // A renewal that was under way may be repeated on an unreliable network.
-        if now.since(since) <= PROGRESS_TIMEOUT + self.plan.ttl || !self.plan.is_punctual() {
+        if now.since(since) <= PROGRESS_TIMEOUT + self.processes[process].ttl
+            || !self.plan.is_punctual()
+        {
             return;
         }
         let ends_whole =

@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold_protocol::ids::{Mode, ShardId};
 use leasehold_protocol::shard::shard_of;
 
+use crate::core::limit::Limit;
 use crate::core::rng::Rng;
 use crate::core::tests::rig::ms;
 use crate::core::{Options, Patience, Wait};
@@ -26,6 +27,8 @@ pub(super) enum Feature {
     LockDelays,
     ProgressTimeouts,
     Pools,
+    /// Each process has a second session, which only keeps a lock. Their renewals can share a message.
+    Bystanders,
     /// Requests for several keys wait until the last phase, and so fill the side sessions.
     LongWaits,
     Rivals,
@@ -36,11 +39,13 @@ pub(super) enum Feature {
     SwitchOvers,
     ForcedReleases,
     Shortages,
+    /// A node loses track of its waits, so all are sent again at once.
+    Resyncs,
     Storms,
 }
 
 /// Each feature, with the percentage of programs that have it.
-const FEATURES: [(Feature, u64); 19] = [
+const FEATURES: [(Feature, u64); 21] = [
     (Feature::Readers, 50),
     (Feature::Permits, 50),
     (Feature::SeveralKeys, 70),
@@ -50,6 +55,7 @@ const FEATURES: [(Feature, u64); 19] = [
     (Feature::LockDelays, 60),
     (Feature::ProgressTimeouts, 60),
     (Feature::Pools, 40),
+    (Feature::Bystanders, 40),
     (Feature::LongWaits, 15),
     (Feature::Rivals, 30),
     (Feature::Cancels, 60),
@@ -59,8 +65,23 @@ const FEATURES: [(Feature, u64); 19] = [
     (Feature::SwitchOvers, 40),
     (Feature::ForcedReleases, 25),
     (Feature::Shortages, 35),
+    (Feature::Resyncs, 35),
     (Feature::Storms, 35),
 ];
+
+/// Each limit, the percentage of programs that lower it, and the sizes from which they choose.
+const LIMITS: [(Limit, u64, &[usize]); 8] = [
+    (Limit::Window, 40, &[1, 1, 2, 3, 4]),
+    (Limit::RequestsPerConn, 15, &[2, 4]),
+    (Limit::RenewalBatch, 15, &[1, 2]),
+    (Limit::Numbers, 15, &[12, 30]),
+    (Limit::OpenWaits, 15, &[2, 4]),
+    (Limit::Acks, 15, &[1]),
+    (Limit::KeysPerMember, 25, &[1, 2]),
+    (Limit::LobbyMoves, 25, &[1]),
+];
+/// Each session has one of these.
+pub(super) const TTLS: [Duration; 3] = [ms(1_000), ms(1_500), ms(3_000)];
 
 /// One request of a task.
 #[derive(Clone, Debug)]
@@ -84,7 +105,7 @@ impl Wish {
 #[derive(Debug)]
 pub(super) struct Plan {
     features: Vec<Feature>,
-    pub(super) ttl: Duration,
+    pub(super) limits: [(Limit, Option<usize>); LIMITS.len()],
     pub(super) shards: u32,
     pub(super) processes: u64,
     pub(super) longest_work: Duration,
@@ -111,7 +132,9 @@ impl Plan {
         };
         Self {
             features,
-            ttl: ms(pick(rng, &[1_000, 3_000])),
+            limits: LIMITS.map(|(limit, percent, sizes)| {
+                (limit, (rng.below(100) < percent).then(|| pick(rng, sizes)))
+            }),
             shards,
             processes: 1 + rng.below(3),
             longest_work: ms(pick(rng, &[40, 200, 400])),

@@ -1,4 +1,4 @@
-//! A process has one client and one session or pool. It can hang, close and exit.
+//! A process has one client, one session or pool, and perhaps a bystander's session. It can hang, close and exit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_protocol::ids::{LeaseId, Secret};
 
-use super::plan::{Feature, pick};
+use super::plan::{Feature, TTLS, pick};
 use super::task::{Hold, Role, Task};
 use super::{Phase, Program, Step, label, line_key};
 use crate::clock::BootTime;
@@ -40,6 +40,8 @@ impl Life {
 pub(super) struct Process {
     pub(super) life: Life,
     pub(super) session: SessionId,
+    pub(super) ttl: Duration,
+    pub(super) bystander: Option<SessionId>,
     pub(super) pool: Option<PoolKind>,
     pub(super) has_hung: bool,
     /// The holds whose releases it awaits.
@@ -57,7 +59,8 @@ impl Program {
     }
 
     pub(super) fn start_rivals(&mut self) {
-        self.start_process(self.plan.ttl, Some(PoolKind::Gateway), &[Role::Rival; 4]);
+        let ttl = pick(&mut self.sim.rng, &TTLS);
+        self.start_process(ttl, Some(PoolKind::Gateway), &[Role::Rival; 4]);
     }
 
     pub(super) fn start_worker(&mut self) {
@@ -70,7 +73,9 @@ impl Program {
         } else if self.sim.chance(50) {
             roles.push(Role::Primary);
         }
-        self.start_process(self.plan.ttl, pool, &roles);
+        roles.extend(self.plan.has(Feature::Bystanders).then_some(Role::Bystander));
+        let ttl = pick(&mut self.sim.rng, &TTLS);
+        self.start_process(ttl, pool, &roles);
     }
 
     fn start_process(&mut self, ttl: Duration, pool: Option<PoolKind>, roles: &[Role]) {
@@ -84,10 +89,18 @@ impl Program {
             pool.inspect(|kind| core.make_pool(session, *kind));
             session
         });
-        self.judge.trace(format_args!("process {process} starts: {pool:?} {roles:?}"));
+        let bystander = roles.contains(&Role::Bystander).then(|| {
+            let ttl_ms = pick(&mut self.sim.rng, &TTLS).as_millis() as u64;
+            let label = format!("bystander {process}");
+            self.call(process, |core, now| core.open_session(now, ttl_ms, label, Secret([2; 16])))
+                .expect("in range")
+        });
+        self.judge.trace(format_args!("process {process} starts: {ttl:?} {pool:?} {roles:?}"));
         self.processes.push(Process {
             life: Life::Running,
             session,
+            ttl,
+            bystander,
             pool,
             has_hung: false,
             releases: BTreeMap::new(),
@@ -116,8 +129,10 @@ impl Program {
         (0..self.tasks.len()).filter(|task| self.tasks[*task].process == process).collect()
     }
 
+    /// Leaves out the bystander, whose session does not end with the other one.
     pub(super) fn holds_of(&self, process: usize) -> impl Iterator<Item = &Hold> {
-        self.tasks.iter().filter(move |task| task.process == process).flat_map(|task| &task.holds)
+        let belongs = move |task: &&Task| task.process == process && task.role != Role::Bystander;
+        self.tasks.iter().filter(belongs).flat_map(|task| &task.holds)
     }
 
     pub(super) fn note_leases(&mut self, process: usize) {
@@ -143,7 +158,9 @@ impl Program {
                 let hold = self.processes[process].releases.remove(&op).expect("it is awaited");
                 self.judge_release(&hold, result);
             }
-            (Event::Closed { result, .. }, Life::ClosingSession { then_exits }) => {
+            (Event::Closed { session, result }, Life::ClosingSession { then_exits })
+                if session == self.processes[process].session =>
+            {
                 self.judge_close(process, result);
                 if then_exits {
                     self.exit(process);
@@ -173,7 +190,8 @@ impl Program {
 
     pub(super) fn hang(&mut self, process: usize) {
         let since = self.sim.now;
-        let until = since.after(self.plan.ttl * pick(&mut self.sim.rng, &[6, 15, 15]) / 10);
+        let until =
+            since.after(self.processes[process].ttl * pick(&mut self.sim.rng, &[6, 15, 15]) / 10);
         self.judge.trace(format_args!("process {process} hangs"));
         self.processes[process].life = Life::Hung { since, until };
         self.processes[process].has_hung = true;

@@ -7,7 +7,7 @@ use leasehold_protocol::ids::{Secret, Token};
 
 use super::judge::Rule;
 use super::plan::{Feature, OWN_TTL_MS, PROGRESS_TIMEOUT, Wish, pick};
-use super::process::Life;
+use super::process::{Life, Process};
 use super::{BEAT, Phase, Program};
 use crate::clock::BootTime;
 use crate::core::tests::rig::{ms, plain};
@@ -22,6 +22,8 @@ pub(super) enum Role {
     Rival,
     /// It holds a key of its process for as long as it can.
     Primary,
+    /// The same, in a session of its own.
+    Bystander,
     /// It holds the blocked keys.
     Blocker,
     /// It waits for the blocked key with this index, together with the last of the other keys.
@@ -143,6 +145,7 @@ impl Program {
         match role {
             Role::Worker => plan.wishes(&mut self.sim.rng, self.processes[process].pool.is_some()),
             Role::Rival => vec![Wish::plain(vec![plan.keys[0].clone()])],
+            Role::Bystander => vec![Wish::plain(vec![format!("standby{process}")])],
             Role::Blocker => vec![Wish::plain(plan.blocked_keys.clone())],
             Role::LongWaiter(index) => {
                 let last_key = plan.keys.last().expect("there are keys");
@@ -178,7 +181,7 @@ impl Program {
         if self.phase != Phase::Faults {
             wish.wait = Wait::Unlimited;
         }
-        let Ok(op) = self.acquire(process, &wish) else { return self.end_work(index) };
+        let Ok(op) = self.acquire(process, role, &wish) else { return self.end_work(index) };
         self.judge.trace(format_args!("task {index} of process {process}: {op:?} {wish:?}"));
         self.tasks[index].request = Some(op);
         self.tasks[index].due = if role == Role::Worker && self.happens(Feature::Cancels, 15) {
@@ -188,8 +191,9 @@ impl Program {
         };
     }
 
-    fn acquire(&mut self, process: usize, wish: &Wish) -> Result<OpId, Failure> {
-        let session = self.processes[process].session;
+    fn acquire(&mut self, process: usize, role: Role, wish: &Wish) -> Result<OpId, Failure> {
+        let Process { session, bystander, .. } = self.processes[process];
+        let session = bystander.filter(|_| role == Role::Bystander).unwrap_or(session);
         let mode = wish.options.mode;
         let further =
             |key: &String| Further { key: key.clone().into_bytes().into(), mode, limit: 0 };
@@ -208,7 +212,8 @@ impl Program {
         let blocks_its_process = self.happens(Feature::Pauses, 5);
         let task = &mut self.tasks[index];
         task.was_served = true;
-        if matches!(task.role, Role::Primary | Role::Blocker) && self.phase != Phase::Exit {
+        let keeps_its_lock = matches!(task.role, Role::Primary | Role::Bystander | Role::Blocker);
+        if keeps_its_lock && self.phase != Phase::Exit {
             task.due = BootTime::NEVER;
         } else if task.role == Role::Rival {
             task.due = now.after(self.plan.longest_work.max(ms(100)));
@@ -336,6 +341,9 @@ impl Program {
             for hold in task.holds.iter_mut().filter(|hold| hold.is_valid(now)) {
                 hold.cell.progress(now);
                 hold.promised_until = now.after(hold.cell.remaining(now));
+                let is_within_ttl = hold.cell.remaining(now) < hold.cell.ttl();
+                let details = format_args!("{:?} is valid for longer than its TTL", hold.op);
+                self.judge.demand(is_within_ttl, Rule::Exclusion, details);
             }
         }
     }
