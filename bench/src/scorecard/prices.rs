@@ -34,6 +34,20 @@ pub(super) const ALL: &[Price] = &[
         reason: "while a shard is saturated, expiries take up to half of it, so that they keep up",
     },
     Price {
+        since_minor: 9,
+        scenarios: &["tls/processes"],
+        figure: Figure::Rate,
+        factor: 1.8,
+        reason: "short commits answer fewer commands in each TLS record",
+    },
+    Price {
+        since_minor: 9,
+        scenarios: &["tls/holders/restart"],
+        figure: Figure::Lost,
+        factor: f64::INFINITY,
+        reason: "a node gathers entropy when it starts, and the key exchange is post-quantum",
+    },
+    Price {
         since_minor: 10,
         scenarios: &["tenants/burst"],
         figure: Figure::Errors,
