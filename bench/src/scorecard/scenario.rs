@@ -29,6 +29,7 @@ const KNOWN: &[&str] = &[
     "tenants/holders/burst",
     // Late renewals multiplied the clients' work.
     "fast-failover/holders/pause",
+    "fast-failover/holders/leader-moves",
     // Each step of a handshake waited for the whole runtime.
     "tls/busy/restart",
     // A close waited among the expiries.
