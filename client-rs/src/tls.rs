@@ -10,6 +10,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 
+use leasehold_dial::in_turns;
 use leasehold_input::pem::{self, SAME_NAME, SUPPORTED_KEYS};
 use leasehold_protocol::error::ErrorCode;
 use tokio::net::TcpStream;
@@ -93,7 +94,7 @@ impl Tls {
         // In a block, because `connect` computes its first step before it is polled.
         let mut handshake = pin!(async { connector.connect(self.node.clone(), stream).await });
         let steps = poll_fn(|context| without_fork(|| handshake.as_mut().poll(context)));
-        steps.await.map_err(|error| match error.kind() {
+        in_turns(steps).await.map_err(|error| match error.kind() {
             // A node that uses TLS says why it refuses a client.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 let text =
