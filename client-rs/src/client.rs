@@ -127,6 +127,7 @@ impl Client {
             }
         }
         let engine = Engine::start(&config, u64::from_le_bytes(random()?), worker.as_deref())?;
+        engine.enter(|inner, _| inner.core.set_label(&config.label));
         if let Some(cluster) = &config.cluster {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }

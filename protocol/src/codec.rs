@@ -19,7 +19,8 @@ use crate::frame::{self, EncodeError, Header};
 use crate::ids::RequestId;
 use crate::kind;
 use crate::limits::{
-    ACKS_MAX, AUTH_LEN_MAX, CLIENT_BODY_MAX, PAGE_LEN_MAX, RENEW_BATCH_MAX, REPLY_BODY_MAX,
+    ACKS_MAX, AUTH_LEN_MAX, CLIENT_BODY_MAX, LABEL_LEN_MAX, PAGE_LEN_MAX, RENEW_BATCH_MAX,
+    REPLY_BODY_MAX,
 };
 use crate::packed::assert_packed;
 use crate::reply::Reply;
@@ -162,6 +163,8 @@ impl Request {
             Self::Challenge => kind::CHALLENGE,
             Self::Proved(_) => kind::PROVED,
             Self::Access(_) => kind::ACCESS,
+            Self::Label(_) => kind::LABEL,
+            Self::Load(_) => kind::LOAD,
         }
     }
 
@@ -198,6 +201,8 @@ impl Request {
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Waiters(body) => encode_into(body, out),
+            Self::Label(body) => encode_into(body, out),
+            Self::Load(body) => encode_into(body, out),
             Self::Ping | Self::Challenge | Self::WhoAmI | Self::Health => {}
         }
     }
@@ -230,6 +235,8 @@ impl Request {
             kind::HISTORY => Self::History(body_of(kind, body)?),
             kind::CAUSE => Self::Cause(body_of(kind, body)?),
             kind::WAITERS => Self::Waiters(body_of(kind, body)?),
+            kind::LABEL => Self::Label(body_of(kind, body)?),
+            kind::LOAD => Self::Load(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
             kind::WHO_AM_I => empty_of(kind, body, Self::WhoAmI)?,
             kind::HEALTH => empty_of(kind, body, Self::Health)?,
@@ -243,6 +250,7 @@ impl Request {
         let page_max = PAGE_LEN_MAX as usize;
         match self {
             Self::Hello(hello) => at_most("auth", hello.auth.len(), AUTH_LEN_MAX),
+            Self::Label(told) => at_most("label", told.label.len(), LABEL_LEN_MAX),
             Self::Renew(renew) => at_most("items", renew.items.len(), RENEW_BATCH_MAX),
             Self::List(list) => at_most("limit", list.limit as usize, page_max),
             Self::History(history) => at_most("limit", history.limit as usize, page_max),
@@ -265,6 +273,7 @@ impl Request {
             | Self::Unwatch(_)
             | Self::WhoAmI
             | Self::Health
+            | Self::Load(_)
             | Self::Abandon(_)
             | Self::Shorten(_)
             | Self::AbandonLater(_)
@@ -322,6 +331,7 @@ impl Reply {
             Self::Backup(_) => kind::BACKUP_PART,
             Self::Nonce(_) => kind::NONCE,
             Self::Access(_) => kind::ACCESS_REPLY,
+            Self::Load(_) => kind::LOAD_REPLY,
             Self::Error(_) => kind::ERROR,
         }
     }
@@ -354,6 +364,7 @@ impl Reply {
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Waiters(body) => encode_into(body, out),
+            Self::Load(body) => encode_into(body, out),
             Self::Error(body) => encode_into(body, out),
             Self::WatchEvents(body) => encode_into(body, out),
             Self::WatchState(body) => encode_into(body, out),
@@ -386,6 +397,7 @@ impl Reply {
             kind::WAITERS_REPLY => Self::Waiters(body_of(kind, body)?),
             kind::HISTORY_REPLY => Self::History(body_of(kind, body)?),
             kind::HEALTH_REPLY => Self::Health(body_of(kind, body)?),
+            kind::LOAD_REPLY => Self::Load(body_of(kind, body)?),
             kind::PONG => empty_of(kind, body, Self::Pong)?,
             kind::WATCH_EVENTS => Self::WatchEvents(body_of(kind, body)?),
             kind::WATCH_STATE => Self::WatchState(body_of(kind, body)?),

@@ -57,6 +57,10 @@ pub const CHALLENGE: u8 = 26;
 pub const PROVED: u8 = 27;
 /// An `AccessRequest`.
 pub const ACCESS: u8 = 28;
+/// A `LabelRequest`.
+pub const LABEL: u8 = 29;
+/// A `LoadRequest`.
+pub const LOAD: u8 = 30;
 
 /// A `ServerHello`.
 pub const SERVER_HELLO: u8 = 129;
@@ -111,6 +115,8 @@ pub const BACKUP_PART: u8 = 155;
 pub const NONCE: u8 = 156;
 /// An `AccessReply`.
 pub const ACCESS_REPLY: u8 = 157;
+/// A `LoadReply`.
+pub const LOAD_REPLY: u8 = 158;
 
 /// Lowest kind that peers use between each other.
 pub const PEER_MIN: u8 = 192;
@@ -156,6 +162,8 @@ pub const fn name(kind: u8) -> &'static str {
         CHALLENGE => "challenge",
         PROVED => "proved",
         ACCESS => "access",
+        LABEL => "label",
+        LOAD => "load",
         SERVER_HELLO => "server_hello",
         OUTCOME => "outcome",
         RENEWED => "renewed",
@@ -182,6 +190,7 @@ pub const fn name(kind: u8) -> &'static str {
         BACKUP_PART => "backup_part",
         NONCE => "nonce",
         ACCESS_REPLY => "access_reply",
+        LOAD_REPLY => "load_reply",
         ERROR => "error",
         PEER_MIN..=PEER_MAX => "peer",
         _ => "unknown",

@@ -29,6 +29,7 @@ pub mod ids;
 pub mod kind;
 pub mod lease;
 pub mod limits;
+pub mod load;
 pub mod member;
 pub mod outcome;
 pub mod packed;

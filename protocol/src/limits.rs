@@ -53,6 +53,8 @@ pub const PERMISSIONS_LEN_MAX: usize = 1024 * 1024;
 pub const POLICY_PART_LEN_MAX: usize = 48 * 1024;
 /// Maximum number of credentials in a listing.
 pub const CREDENTIALS_LISTED_MAX: usize = 10_000;
+/// Maximum number of clients in a listing of the busiest.
+pub const CLIENTS_LISTED_MAX: usize = 100;
 /// Maximum number of waiters of one key.
 pub const QUEUE_LEN_MAX: usize = 100_000;
 /// Maximum number of results that one command acknowledges.

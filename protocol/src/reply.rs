@@ -16,6 +16,7 @@ use crate::ids::{
     ClusterId, HoldSetVersion, LeaseId, Mode, NodeId, Number, Revision, ShardId, Token,
 };
 use crate::limits::MESSAGE_LEN_MAX;
+use crate::load::LoadReply;
 use crate::member::{MemberChangeReply, MembersReply, ShardProgress};
 use crate::outcome::Outcome;
 use crate::packed::{Each, Packed};
@@ -45,6 +46,8 @@ pub const RESTORED: u64 = 1;
 /// In a hello's `features`: the node has the timers of fast failover, so clients that wait for news
 /// should notice a silent node within the shortest TTL.
 pub const FAST_FAILOVER: u64 = 2;
+/// In a hello's `features`: the node knows `LabelRequest`.
+pub const TAKES_LABEL: u64 = 4;
 
 /// The answer to a `ClientHello`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -63,7 +66,7 @@ pub struct ServerHello {
     pub shards: u32,
     /// Number of the key hash in use: 1 is CRC-32C (see `crate::shard`).
     pub key_hash: u8,
-    /// What else is true of the cluster: `RESTORED` and `FAST_FAILOVER`. Clients ignore other bits.
+    /// What else is true: `RESTORED`, `FAST_FAILOVER` and `TAKES_LABEL`. Clients ignore other bits.
     #[rkyv(with = Packed)]
     pub features: u64,
     /// Every node's client address.
@@ -685,6 +688,8 @@ pub enum Reply {
     Health(HealthReply),
     /// Kind 157.
     Access(AccessReply),
+    /// Kind 158.
+    Load(LoadReply),
     /// Kind 255.
     Error(ErrorReply),
 }

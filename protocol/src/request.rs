@@ -10,6 +10,7 @@ use crate::history::HistoryRequest;
 use crate::ids::{
     ClusterId, HoldSetVersion, LeaseId, NodeId, Number, RequestId, Secret, ShardId, Token,
 };
+use crate::load::{LabelRequest, LoadRequest};
 use crate::member::{GroupStepRequest, MemberChangeRequest, MembersRequest};
 use crate::packed::Packed;
 use crate::proof::{self, Proof};
@@ -378,6 +379,10 @@ pub enum Request {
     Proved(ProvedRequest),
     /// Kind 28.
     Access(AccessRequest),
+    /// Kind 29.
+    Label(LabelRequest),
+    /// Kind 30.
+    Load(LoadRequest),
 }
 
 impl Request {
@@ -416,6 +421,8 @@ impl Request {
             | Self::Unwatch(_)
             | Self::WhoAmI
             | Self::Health
+            | Self::Label(_)
+            | Self::Load(_)
             | Self::Abandon(_)
             | Self::Shorten(_)
             | Self::AbandonLater(_)

@@ -151,6 +151,9 @@ pub(crate) fn size_of_reply(reply: &Reply) -> usize {
                 + sum(&page.waits, |_| 0)
         }
         Reply::Waiters(page) => sum(&page.waiters, |waiter| waiter.value.len()),
+        Reply::Load(load) => {
+            sum(&load.clients, |client| client.identity.len() + client.label.len())
+        }
         Reply::Backup(part) => part.bytes.len(),
         Reply::Access(AccessReply::Policy(policy)) => policy.permissions.len(),
         Reply::Access(AccessReply::Credentials(list)) => {

@@ -305,6 +305,8 @@ impl Authority {
             | Request::Proved(_)
             | Request::WhoAmI
             | Request::Health
+            | Request::Label(_)
+            | Request::Load(_)
             | Request::Access(_)
             | Request::Abandon(_)
             | Request::Shorten(_)

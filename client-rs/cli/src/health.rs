@@ -344,7 +344,7 @@ fn may_fail(reported: &Reported, states: &BTreeMap<NodeId, NodeState>) -> usize 
 }
 
 /// `node 1`, `nodes 1, 2`.
-fn list(nodes: &[NodeId]) -> String {
+pub(super) fn list(nodes: &[NodeId]) -> String {
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
     let ids: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
     format!("{noun} {}", ids.join(", "))

@@ -106,7 +106,7 @@ enum Verb {
     RequestRelease(request_release::Args),
     /// Show the health of the cluster and its nodes
     Status(status::Args),
-    /// Show the keys with the most waiters and grants, with live updates on a terminal
+    /// Show the busiest keys or clients, with live updates on a terminal
     Top(top::Args),
     /// Serve a read-only web page with the nodes, the keys and their timelines
     Ui(ui::Args),

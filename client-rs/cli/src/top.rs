@@ -1,5 +1,6 @@
-//! `top [PREFIX]`: the keys with the longest queues and the most grants, live on a terminal.
+//! `top [PREFIX]`: the keys with the longest queues and the most grants, or the busiest clients, live on a terminal.
 
+mod clients;
 mod rates;
 
 use std::process::ExitCode;
@@ -24,6 +25,7 @@ const PAGE_LEN: usize = 1000;
 enum Ranking {
     Waiters,
     Rate,
+    Client,
 }
 
 #[derive(clap::Args, Debug)]
@@ -31,10 +33,11 @@ pub(super) struct Args {
     /// Show only keys with this prefix
     #[arg(default_value = "")]
     prefix: String,
-    /// Show only one ranking: by waiters (the default with `--json`), or by grants per second
+    /// Show only one ranking: keys by waiters (the default with `--json`), keys by grants per second, or
+    /// clients by requests per second
     #[arg(long, value_name = "RANKING")]
     by: Option<Ranking>,
-    /// Maximum number of keys to show
+    /// Maximum number of keys or clients to show
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     /// Time between updates
@@ -46,7 +49,16 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
+    let is_by_client = args.by == Some(Ranking::Client);
+    if is_by_client && !args.prefix.is_empty() {
+        let why = "--by client counts the requests for all keys, so it takes no prefix";
+        return Err(CliError::Usage(why.to_owned()));
+    }
     let client = options.connect().await?;
+    if options.json && is_by_client {
+        say(&clients::json(&clients::busiest(&client, args.limit as usize).await?).to_string())?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let scope = Scope::of(&client, &args.prefix).await;
     if options.json && args.by == Some(Ranking::Rate) {
         say(&rates::json(&rates::busiest(&client, &scope, &args).await?).to_string())?;
@@ -89,6 +101,10 @@ async fn update(
     scope: &Scope,
     args: &Args,
 ) -> Result<(String, Vec<Table>), CliError> {
+    if args.by == Some(Ranking::Client) {
+        let load = clients::busiest(client, args.limit as usize).await?;
+        return Ok((clients::summary(&load), vec![clients::table(&load)]));
+    }
     let busiest = match args.by {
         Some(Ranking::Waiters) => Ok(Vec::new()),
         _ => rates::busiest(client, scope, args).await,

@@ -1,7 +1,7 @@
 //! What operators do: look at the cluster, change it, and end holds of others.
 //!
 //! Where nodes have a permissions file, it says who may do what. Elsewhere everything here but
-//! `status`, `health`, `sessions` and `members` needs the cluster secret, see `Config::secret_file`.
+//! `status`, `health`, `load`, `sessions` and `members` needs the cluster secret, see `Config::secret_file`.
 //! What changes a hold is recorded with the client's label.
 
 mod access;
@@ -15,6 +15,7 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
+use leasehold_protocol::load::LoadRequest;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{Reply, SessionsReply};
 use leasehold_protocol::request::{
@@ -28,6 +29,7 @@ pub use leasehold_protocol::access::{
 pub use leasehold_protocol::health::{
     HealthReply as ClusterHealth, LinkHealth, Measurement, NodeHealth, Problem,
 };
+pub use leasehold_protocol::load::{ClientLoad, LoadReply as ClusterLoad, Requests};
 pub use leasehold_protocol::member::{
     MemberChange, MemberInfo, MemberOperation, MemberPhase, MembersReply as Members, NewMember,
     ShardProgress, Standing,
@@ -75,6 +77,15 @@ impl Admin {
     pub async fn health(&self) -> Result<ClusterHealth, Error> {
         match self.client.inner.call(None, Request::Health).await? {
             Reply::Health(reply) => Ok(reply),
+            _ => Err(unexpected_reply().into()),
+        }
+    }
+
+    /// The clients that have sent the most requests in the last seconds. With permissions, only an
+    /// administrator sees those of other identities. A node before 0.10.0 refuses this with `unknown_kind`.
+    pub async fn load(&self) -> Result<ClusterLoad, Error> {
+        match self.client.inner.call(None, Request::Load(LoadRequest::default())).await? {
+            Reply::Load(reply) => Ok(reply),
             _ => Err(unexpected_reply().into()),
         }
     }

@@ -199,6 +199,8 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         | Request::Watch(_)
         | Request::Unwatch(_)
         | Request::Health
+        | Request::Label(_)
+        | Request::Load(_)
         | Request::WhoAmI => {}
     }
     request

@@ -18,6 +18,11 @@ impl Core {
         self.transport.expect_cluster(cluster);
     }
 
+    /// Sets what the client calls itself at the nodes. Call it before `connect`.
+    pub(crate) fn set_label(&mut self, label: &str) {
+        self.transport.set_label(label);
+    }
+
     /// Connects to the cluster. `Event::Answered` follows when a node has answered.
     pub(crate) fn connect(&mut self, now: BootTime) -> Result<CallId, Failure> {
         self.admit(now)?;

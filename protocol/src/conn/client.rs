@@ -14,9 +14,11 @@ use crate::error::ErrorCode;
 use crate::frame::{Decoder, EncodeError, MAGIC, VERSION_MAX, VERSION_MIN};
 use crate::ids::{ClusterId, RequestId};
 use crate::limits::{
-    HANDSHAKE_MS_MAX, IDLE_MS_MAX, IN_FLIGHT_MAX, OUTPUT_LEN_MAX, PING_AFTER_MS, REPLY_BODY_MAX,
+    HANDSHAKE_MS_MAX, IDLE_MS_MAX, IN_FLIGHT_MAX, LABEL_LEN_MAX, OUTPUT_LEN_MAX, PING_AFTER_MS,
+    REPLY_BODY_MAX,
 };
-use crate::reply::{Reply, ServerHello};
+use crate::load::LabelRequest;
+use crate::reply::{Reply, ServerHello, TAKES_LABEL};
 use crate::request::{ClientHello, ProvedRequest, Request};
 use crate::shard::{KEY_HASH, check_shards};
 use crate::sorted::SortedSet;
@@ -104,6 +106,8 @@ impl core::fmt::Debug for Prover {
 #[derive(Debug)]
 pub struct ClientConn {
     prover: Prover,
+    /// Until it is sent.
+    label: Option<String>,
     cluster: ClusterId,
     phase: Phase,
     decoder: Decoder,
@@ -127,6 +131,7 @@ impl ClientConn {
     pub fn new(cluster: ClusterId, auth: Vec<u8>, now_ns: u64) -> Result<Self, EncodeError> {
         let mut conn = Self {
             prover: Prover::default(),
+            label: None,
             cluster,
             phase: Phase::Over,
             decoder: Decoder::new(REPLY_BODY_MAX),
@@ -159,6 +164,12 @@ impl ClientConn {
         self.prover.secret = secret.to_vec();
     }
 
+    /// Tells a node that takes it what this client is called. The label follows the first request, so it needs no
+    /// packet of its own. Call it before the handshake.
+    pub fn introduce(&mut self, label: &str) {
+        self.label = (1..=LABEL_LEN_MAX).contains(&label.len()).then(|| label.into());
+    }
+
     /// Queues a request and returns the id of its answers. An operator's request may first have to
     /// wait for the nonce of its proof.
     pub fn request(&mut self, request: &Request) -> Result<RequestId, RequestError> {
@@ -178,6 +189,9 @@ impl ClientConn {
         };
         self.in_flight.insert(id);
         self.sent = true;
+        if let Some(label) = self.label.take() {
+            self.send(&Request::Label(LabelRequest { label })).expect("a label fits");
+        }
         Ok(id)
     }
 
@@ -306,6 +320,9 @@ impl ClientConn {
                     self.cluster = hello.cluster;
                     self.extend_deadline();
                     self.plan_ping(self.fed_ns);
+                    if hello.features & TAKES_LABEL == 0 {
+                        self.label = None;
+                    }
                     if !self.prover.secret.is_empty() {
                         let challenge = self.send(&Request::Challenge);
                         self.prover.challenge = Some(challenge.expect("an empty body fits"));

@@ -38,7 +38,7 @@ pub enum ServerEvent {
     Request {
         /// The id for the reply.
         id: RequestId,
-        /// The request; never `Hello`, `Ping`, `Challenge` or `Proved`. For an operator's request,
+        /// The request; never `Hello`, `Ping`, `Label`, `Challenge` or `Proved`. For an operator's request,
         /// the cluster secret was proved, except after `without_proofs`.
         request: Request,
         /// The length of its frame's body, in bytes.
@@ -102,6 +102,7 @@ impl core::fmt::Debug for Operators {
 #[derive(Debug)]
 pub struct ServerConn {
     operators: Operators,
+    label: String,
     cluster: ClusterId,
     phase: Phase,
     decoder: Decoder,
@@ -127,6 +128,7 @@ impl ServerConn {
                 nonce: [0; 32],
                 last: RequestId(0),
             },
+            label: String::new(),
             cluster,
             phase: Phase::AwaitHello,
             decoder: Decoder::new(HELLO_BODY_MAX),
@@ -333,6 +335,10 @@ impl ServerConn {
                 self.send(id, &Reply::Pong).expect("an empty body fits");
                 None
             }
+            Ok(Request::Label(told)) => {
+                self.label = told.label;
+                None
+            }
             Ok(Request::Challenge) => {
                 let nonce = Reply::Nonce(ChallengeReply { nonce: self.operators.nonce });
                 self.send(id, &nonce).expect("a nonce fits");
@@ -373,7 +379,7 @@ impl ServerConn {
         }
         match request {
             Request::Hello(_) => malformed(String::from("the hello was made before")),
-            Request::Ping | Request::Challenge => Ok(()),
+            Request::Ping | Request::Label(_) | Request::Challenge => Ok(()),
             _ if self.in_flight.len() >= in_flight_max(request) => {
                 let message =
                     format!("{} requests of this connection await answers", self.in_flight.len());
@@ -528,6 +534,11 @@ impl ServerConn {
         (self.phase != Phase::Over).then_some(self.deadline_ns)
     }
 
+    /// Returns what the client calls itself; empty if it has not told.
+    pub fn label(&self) -> &str {
+        &self.label
+    }
+
     /// Returns the number of requests without a final answer.
     pub fn in_flight_len(&self) -> usize {
         self.in_flight.len()
@@ -558,6 +569,7 @@ const fn is_read(reply: &Reply) -> bool {
             | Reply::History(_)
             | Reply::Waiters(_)
             | Reply::Health(_)
+            | Reply::Load(_)
             | Reply::Access(AccessReply::Policy(_) | AccessReply::Credentials(_))
             | Reply::Holds(_)
             | Reply::Claim(_)

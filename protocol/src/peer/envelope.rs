@@ -51,6 +51,8 @@ impl Capabilities {
     /// In place of `LEVEL_2`: the node can do the same, but its operator wants no shard to take that
     /// level. Nodes of 0.7.0 see only that `LEVEL_2` is missing, so they wait too.
     pub const LEVEL_2_HELD_BACK: Self = Self(64);
+    /// The node answers a forwarded `LoadRequest`.
+    pub const LOAD: Self = Self(128);
     /// The capabilities of this release.
     pub const CURRENT: Self = Self(
         Self::POLICY.0
@@ -58,7 +60,8 @@ impl Capabilities {
             | Self::SNAPSHOT_PLACE.0
             | Self::CANVASS.0
             | Self::FORGET.0
-            | Self::LEVEL_2.0,
+            | Self::LEVEL_2.0
+            | Self::LOAD.0,
     );
 
     /// The same for a node with the setting `rollback-to`.

@@ -15,6 +15,7 @@ use leasehold_protocol::ids::{
     ClusterId, DiskId, HoldSetVersion, LeaseId, Mode, NodeId, Number, RequestId, Revision, Secret,
     ShardId, Token,
 };
+use leasehold_protocol::load::{ClientLoad, LabelRequest, LoadReply, LoadRequest, Requests};
 use leasehold_protocol::member::{
     GroupGoal, GroupStepRequest, MemberChange, MemberChangeReply, MemberChangeRequest,
     MemberCommand, MemberInfo, MemberOperation, MemberPhase, MembersReply, MembersRequest,
@@ -476,6 +477,8 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("challenge", Request::Challenge),
         ("who-am-i", Request::WhoAmI),
         ("health", Request::Health),
+        ("label", Request::Label(LabelRequest { label: "reindex@batch-3:4711".to_owned() })),
+        ("load", Request::Load(LoadRequest { identity: "reports".to_owned() })),
         ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
         ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
         ("waiters", Request::Waiters(WaitersRequest { key: b"a".to_vec(), timeout_ms })),
@@ -721,6 +724,17 @@ fn health_reply() -> HealthReply {
     HealthReply { may_fail: 1, is_confirmed: false, problems: vec![problem], nodes: vec![node] }
 }
 
+fn load_reply() -> LoadReply {
+    let (identity, label) = ("reports".to_owned(), "reindex@batch-3:4711".to_owned());
+    let per_second = Requests { all: 900, reads: 300, refused: 200 };
+    LoadReply {
+        clients: vec![ClientLoad { identity, label, per_second }],
+        others: Requests { all: 7, reads: 2, refused: 1 },
+        unanswered: vec![NodeId(2)],
+        too_old: vec![NodeId(3)],
+    }
+}
+
 fn identity_reply() -> IdentityReply {
     IdentityReply {
         name: "billing".into(),
@@ -850,6 +864,7 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
         ("waiters-reply", Reply::Waiters(WaitersReply { waiters: vec![waiter_details()] })),
         ("history-reply", Reply::History(history_reply())),
         ("health-reply", Reply::Health(health_reply())),
+        ("load-reply", Reply::Load(load_reply())),
         ("transferred", Reply::Transferred),
         ("pong", Reply::Pong),
         ("error", Reply::Error(error_reply())),

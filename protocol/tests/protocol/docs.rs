@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::shard::{key_hash, shard_of};
 use leasehold_protocol::{
-    access, command, health, history, ids, kind, limits, member, outcome, peer, reply, request,
-    watch,
+    access, command, health, history, ids, kind, limits, load, member, outcome, peer, reply,
+    request, watch,
 };
 use rkyv::Archived;
 
@@ -85,6 +85,7 @@ fn the_sizes_of_types_are_those_of_the_code() {
         health::{HealthReply, Problem, NodeHealth, LinkHealth, Measurement};
         access::{AccessRequest, AccessAction, Proposal, Apply, Author, EndSessions, AccessReply,
             PolicyStatus, Applied, CredentialsInUse, CredentialUse, EndedSessions};
+        load::{LabelRequest, LoadRequest, LoadReply, ClientLoad, Requests};
         peer::{MemberEntry};
     }
     .into();
@@ -109,7 +110,7 @@ fn the_limits_are_those_of_the_code() {
         IN_FLIGHT_RESERVE OUTPUT_LEN_HIGH OUTPUT_LEN_MAX MESSAGE_LEN_MAX HANDSHAKE_MS_MAX
         IDLE_MS_MAX PING_AFTER_MS CURSOR_LEN_MAX WATCHES_MAX CONNECTION_WATCHES_MAX HISTORY_BYTES
         HISTORY_SHARE_MIN WATCH_OUTPUT_MAX POLICY_LEN_MAX PERMISSIONS_LEN_MAX POLICY_PART_LEN_MAX
-        CREDENTIALS_LISTED_MAX
+        CREDENTIALS_LISTED_MAX CLIENTS_LISTED_MAX
     }
     .into();
     let source = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/limits.rs");

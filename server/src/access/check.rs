@@ -75,6 +75,8 @@ fn need(request: &Request) -> Need<'_> {
         | Request::Hello(_)
         | Request::Status(_)
         | Request::Health
+        | Request::Label(_)
+        | Request::Load(_)
         | Request::Members(_)
         | Request::WhoAmI
         | Request::Ping
@@ -189,6 +191,11 @@ impl Principal {
             _ => {}
         }
         label::sign(name, request);
+        if let Request::Load(load) = request
+            && !self.identity.admin
+        {
+            load.identity = name.to_string();
+        }
         if let Request::Access(AccessRequest { action: AccessAction::Apply(apply), .. }) = request {
             apply.author = self.as_author(remote);
         }

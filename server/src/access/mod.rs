@@ -16,6 +16,7 @@ mod grants;
 mod identify;
 mod in_use;
 mod label;
+mod load;
 mod pass;
 mod quota;
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub use self::file::{NODE_PREFIX, Permissions, SINCE_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::in_use::{InUse, Presence, merge as merge_credentials};
+pub use self::load::{Load, Meter, Ranking};
 pub use self::pass::{Label, Local, Pass, Shown, number_of};
 pub use self::quota::Seat;
 use self::quota::{REFILL_MS, Seats, Upkeep};
@@ -53,6 +55,7 @@ pub struct Access {
     /// Rises after each change of the permissions or the revoked certificates.
     changes: Arc<AtomicU64>,
     in_use: Arc<InUse>,
+    load: Arc<Load>,
 }
 
 #[derive(Debug)]
@@ -161,6 +164,11 @@ impl Access {
     /// Returns the credentials that clients have used lately.
     pub const fn in_use(&self) -> &Arc<InUse> {
         &self.in_use
+    }
+
+    /// Returns how many requests each client sends.
+    pub const fn load(&self) -> &Arc<Load> {
+        &self.load
     }
 
     /// Returns whether a client that has shown this would still be admitted.

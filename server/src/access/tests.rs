@@ -7,6 +7,7 @@ use leasehold_protocol::ids::{
     HoldSetVersion, LeaseId, Mode, NodeId, Number, RequestId, Secret, ShardId, Token,
 };
 use leasehold_protocol::limits::LABEL_LEN_MAX;
+use leasehold_protocol::load::LoadRequest;
 use leasehold_protocol::member::{MemberChange, MemberChangeRequest, MembersRequest};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::request::{
@@ -190,6 +191,18 @@ fn an_identity_without_rights_may_only_give_back_and_look_at_the_nodes() {
     }
     for request in open_to_all() {
         assert!(may(&nobody, &request), "{request:?}");
+    }
+}
+
+#[test]
+fn only_an_administrator_sees_the_load_of_other_identities() {
+    let permissions = file("[tenant]\nread = [\"*\"]\n[admin]\nadmin = true");
+    for asked in ["", "admin"] {
+        for (sender, shown) in [("tenant", "tenant"), ("admin", asked)] {
+            let mut request = Request::Load(LoadRequest { identity: asked.into() });
+            principal(sender, &permissions).permit(&local(), &mut request).expect("permitted");
+            assert_eq!(request, Request::Load(LoadRequest { identity: shown.into() }));
+        }
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) const fn admits(kind: u8, size: usize, queued: usize, max: usize) -> 
         | kind::HISTORY_REPLY
         | kind::WAITERS_REPLY
         | kind::HEALTH_REPLY
+        | kind::LOAD_REPLY
         | kind::CLAIM_REPLY
         | kind::WATCH_STATE
         | kind::WATCH_EVENTS => queued < max / 2,

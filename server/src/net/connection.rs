@@ -7,6 +7,7 @@
 mod admission;
 mod buffers;
 mod places;
+mod traffic;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -28,11 +29,12 @@ use rand::Rng;
 use self::admission::Admission;
 use self::buffers::Buffers;
 use self::places::{Tenancy, Tenants};
+use self::traffic::Traffic;
 use super::backlog::{Backlog, Reservation};
 use super::guests::{Guest, Guests};
 use super::news::News;
 use super::watching::Watching;
-use crate::access::{Access, Pass, Principal, Remote};
+use crate::access::{Access, Meter, Pass, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::channels::{Notify, Semaphore};
 use crate::env::{
@@ -111,6 +113,7 @@ pub(super) struct Connection {
     /// Who the client is, if this node asks. Set before the first request is read.
     pub(super) principal: RefCell<Option<Principal>>,
     admission: Admission,
+    traffic: Traffic,
     /// Its watches.
     pub(super) watching: Watching,
     news: Rc<News>,
@@ -143,6 +146,7 @@ impl ReplySink for Connection {
         let veto = self.veto(reply);
         let reply = veto.as_ref().unwrap_or(reply);
         self.front.answered(reply);
+        self.traffic.count_reply(reply);
         if let Reply::Error(error) = reply
             && let Some(principal) = &*self.principal.borrow()
         {
@@ -193,6 +197,7 @@ impl Connection {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
                 Some(ServerEvent::Request { id, mut request, len }) => {
+                    self.traffic.count_request(&request);
                     let permitted = self.permit(&mut request);
                     if let Err(error) = permitted.and_then(|()| self.keep_place_for(&request)) {
                         self.reply(id.0, &Reply::Error(error));
@@ -293,6 +298,7 @@ pub struct Connections {
     tenants: Tenants,
     buffers: Buffers,
     requests: Backlog,
+    meter: RefCell<Meter>,
     /// See `ENDED_PER_TURN`.
     endings: Semaphore,
     /// When a refused connection was last logged.
@@ -320,6 +326,7 @@ impl Connections {
             tenants: Tenants::default(),
             buffers: Buffers::new(limits.buffers),
             requests: Backlog::new(limits.buffers),
+            meter: RefCell::new(access.load().meter()),
             endings: Semaphore::new(ENDED_PER_TURN),
             crowded: Cell::new(None),
             accepted: Cell::new(0),
@@ -382,6 +389,7 @@ impl Connections {
                 from = next;
                 give_way::<E>().await;
             }
+            self.meter.borrow_mut().tick(now);
         }
     }
 
@@ -404,6 +412,7 @@ impl Connections {
                 connection.tell(hello);
             }
             connection.turn();
+            connection.report_traffic();
             if !connection.over.get() {
                 connection.review_place(now);
             }
@@ -453,6 +462,7 @@ impl Connections {
             remote,
             principal: RefCell::default(),
             admission: Admission::default(),
+            traffic: Traffic::default(),
             watching: Watching::default(),
             news: Rc::clone(&self.news),
             told: Cell::new(0),
@@ -482,6 +492,7 @@ impl Connections {
         let reader = reading.await.ok().flatten();
         // It may have handled what was received before the connection ended.
         connection.unwatch_all();
+        connection.report_traffic();
         // Acquires that still wait keep the connection in memory, but neither its places nor what it was
         // to send.
         connection.move_out();

@@ -10,7 +10,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{
-    FAST_FAILOVER, NodeAddress, OutcomeReply, RESTORED, Reply, ServerHello,
+    FAST_FAILOVER, NodeAddress, OutcomeReply, RESTORED, Reply, ServerHello, TAKES_LABEL,
 };
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::WatchRequest;
@@ -107,7 +107,7 @@ impl<E: Env> Front for NodeFront<E> {
             node: self.router.peers().node(),
             shards: self.record.shards,
             key_hash: self.record.key_hash,
-            features: restored | fast,
+            features: restored | fast | TAKES_LABEL,
             nodes: self.router.members().into_iter().map(address).collect(),
             leaders: self.router.leaders(),
             server_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -122,6 +122,7 @@ impl<E: Env> Front for NodeFront<E> {
         match request {
             request if request.is_internal() => to.error(ErrorCode::INTERNAL_COMMAND, NodeId(0)),
             Request::Status(request) => self.router.status(request, to, Origin::Client),
+            Request::Load(request) => self.router.load(request, to, Origin::Client),
             Request::Health => match self.metrics.health().published() {
                 Some(published) => {
                     let has_old_rules = self.metrics.health().has_old_rules();

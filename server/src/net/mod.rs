@@ -6,6 +6,7 @@ mod connection;
 mod front;
 mod guests;
 mod lanes;
+mod load;
 mod news;
 mod peer_service;
 mod router;

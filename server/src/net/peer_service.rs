@@ -147,6 +147,7 @@ async fn forwarded<E: Env>(
     let (to, answer) = OneReply::pair_with(Some(Pass { edition, via, ..Pass::default() }));
     match Request::decode(*kind, body).map_err(DecodeError::code)? {
         Request::Status(request) => router.status(request, to, Origin::Peer),
+        Request::Load(request) => router.load(request, to, Origin::Peer),
         request => router.route(request, to, Origin::Peer),
     }
     let reply = answer.await.map_err(|_| ErrorCode::OUTCOME_UNKNOWN)?;

@@ -126,10 +126,12 @@ pub struct Router<E: Env> {
     membership: RefCell<Option<Rc<Membership<E>>>>,
     /// Set on the core of shard 0 only.
     policy_service: RefCell<Option<Rc<PolicyService<E>>>>,
-    /// For the digest of the permissions file in the node's status.
+    /// For the digest of the permissions file in the node's status, and for the busiest clients.
     pub(super) access: RefCell<Access>,
     /// Each status that is being collected for a client holds a reference.
     pub(super) statuses: Rc<()>,
+    /// The same for listings of the busiest clients.
+    pub(super) loads: Rc<()>,
 }
 
 impl<E: Env> Router<E> {
@@ -161,6 +163,7 @@ impl<E: Env> Router<E> {
             policy_service: RefCell::default(),
             access: RefCell::default(),
             statuses: Rc::new(()),
+            loads: Rc::new(()),
         })
     }
 
@@ -465,6 +468,8 @@ impl<E: Env> Router<E> {
             Request::Hello(_)
             | Request::Status(_)
             | Request::Health
+            | Request::Label(_)
+            | Request::Load(_)
             | Request::Ping
             | Request::Challenge
             | Request::Proved(_)

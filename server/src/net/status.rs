@@ -18,7 +18,7 @@ use crate::reply::{OneReply, ReplyTo};
 use crate::shard::{Origin, Shard};
 
 /// A peer that does not answer within this time counts as unreachable.
-const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of statuses that a core collects for clients at a time. They share the connections to
 /// other nodes with forwarded renewals.
 const STATUSES_MAX: usize = 256;
@@ -120,15 +120,23 @@ impl<E: Env> Router<E> {
 
 async fn ask<E: Env>(peers: &Rc<Peers<E>>, node: NodeId) -> Option<NodeStatus> {
     let timeout_ms = u32::try_from(PEER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-    let request = Request::Status(StatusRequest { timeout_ms });
+    match forward(peers, node, &Request::Status(StatusRequest { timeout_ms })).await? {
+        Reply::Status(reply) => reply.nodes.into_iter().next(),
+        _ => None,
+    }
+}
+
+/// Returns a peer's reply to a request about that node itself.
+pub(super) async fn forward<E: Env>(
+    peers: &Rc<Peers<E>>,
+    node: NodeId,
+    request: &Request,
+) -> Option<Reply> {
     let mut body = vec![request.kind()];
     request.encode_body(&mut body);
     let answer = peers.call(node, Class::Forward, peer::FORWARD, &body, PEER_TIMEOUT).await.ok()?;
     let (kind, body) = answer.split_first()?;
-    match Reply::decode(*kind, body).ok()? {
-        Reply::Status(reply) => reply.nodes.into_iter().next(),
-        _ => None,
-    }
+    Reply::decode(*kind, body).ok()
 }
 
 fn shard_status<E: Env>(shard: &Rc<Shard<E>>, peers: &Peers<E>) -> ShardStatus {

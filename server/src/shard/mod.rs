@@ -341,6 +341,8 @@ impl<E: Env> Shard<E> {
             Request::Hello(_)
             | Request::Status(_)
             | Request::Health
+            | Request::Label(_)
+            | Request::Load(_)
             | Request::MemberChange(_)
             | Request::Challenge
             | Request::Proved(_)

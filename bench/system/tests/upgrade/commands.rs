@@ -27,6 +27,14 @@ const COMMANDS: [(&str, &str); 18] = [
     ("backup verify backup", "last_token"),
 ];
 
+/// Whichever node answers, the user learns that the clients of old nodes are missing.
+pub(crate) fn assert_old_nodes_are_named(rig: &mut Rig) {
+    let output = rig.command_line(Version::New).args(["top", "--by", "client"]).output();
+    let output = output.expect("it starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(text.contains("(older than 0.10.0)") || text.contains("too old"), "{text}");
+}
+
 pub(crate) fn run_all(rig: &mut Rig, version: Version) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut holder = rig.pipe(version);

@@ -68,6 +68,7 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
             let other = if single == 2 { 3 } else { 2 };
             rig.transfer(other, single);
             keep_minimum_hold(&mut rig);
+            commands::assert_old_nodes_are_named(&mut rig);
             passed(&format!("transfer to {version:?}"));
             rig.send_snapshot(single, other);
             passed(&format!("snapshot from {version:?}"));

@@ -1,7 +1,7 @@
-//! The busiest keys, which need not have waiters.
+//! The busiest keys, which need not have waiters, and the busiest clients.
 
 use leasehold_harness::cluster::{Cluster, Spec};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::real::Real;
 use crate::{eventually, text};
@@ -37,4 +37,57 @@ fn slow_top_ranks_a_tenants_keys_by_their_grants() {
         shown.lines().last().is_some_and(|it| it.starts_with("jobs/hot") && it.contains("/worker"))
     });
     assert_eq!(crate::json(&under_load(&["top", "--json"])), json!([]), "nobody waits");
+}
+
+/// Repeats `work` until the busiest client fits, and returns the listing.
+fn until_busiest(real: &Real, mut work: impl FnMut(), fits: impl Fn(&Value) -> bool) -> Value {
+    let mut listing = Value::Null;
+    eventually("the client is the busiest", || {
+        let mut command = real.command(&["top", "--by", "client", "--json"]);
+        let top = std::thread::spawn(move || {
+            std::thread::sleep(std::time::Duration::from_millis(500));
+            command.output().expect("it runs")
+        });
+        while !top.is_finished() {
+            work();
+        }
+        listing = crate::json(&top.join().expect("it ends"));
+        fits(&listing["clients"][0])
+    });
+    listing
+}
+
+/// Whether most of a client's requests are of this kind.
+fn mostly(client: &Value, kind: &str) -> bool {
+    let figure = |name: &str| client[format!("{name}_per_second")].as_u64().unwrap_or_default();
+    2 * figure(kind) > figure("requests")
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_top_names_readers_pollers_and_loops_of_short_processes() {
+    let mut real = Real(Cluster::start(Spec::default()).expect("a cluster"));
+    let mut holder = real.pipe(&["pipe", "--ttl", "10m"]);
+    holder.done(json!({ "op": "acquire", "key": "k" }));
+
+    let labelled = |label: &str| {
+        let endpoints = format!("{}?label={label}", real.0.endpoint(1));
+        real.pipe(&["pipe", "--endpoints", &endpoints])
+    };
+    let (mut reader, mut poller) = (labelled("reader\u{1b}[2J"), labelled("poller"));
+    let read = || drop(reader.done(json!({ "op": "get", "key": "k" })));
+    until_busiest(&real, read, |top| top["label"] == "reader\u{1b}[2J" && mostly(top, "reads"));
+    assert!(!text(&real.run(&["top", "--by", "client"]).stdout).contains('\u{1b}'));
+
+    let poll = || drop(poller.ask(json!({ "op": "acquire", "key": "k", "wait_ms": 0 })));
+    until_busiest(&real, poll, |top| top["label"] == "poller" && mostly(top, "refused"));
+
+    let script = || drop(real.run(&["lock", "free", "--", "true"]));
+    let is_script = |top: &Value| top["label"].as_str().is_some_and(|label| label.ends_with(":*"));
+    until_busiest(&real, script, is_script);
+
+    real.0.kill(3).expect("it ends");
+    let shown = text(&real.run(&["top", "--by", "client"]).stdout);
+    assert!(shown.contains("the clients of node 3 are missing (no answer)"), "{shown}");
+    assert_eq!(real.run(&["top", "jobs/", "--by", "client"]).status.code(), Some(2));
 }

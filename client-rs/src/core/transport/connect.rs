@@ -63,7 +63,13 @@ impl<T> Transport<T> {
         let wire = ClientConn::new(self.cluster_to_name(), credentials.token.clone(), now.0);
         let mut wire = wire.expect("the token's length was checked");
         wire.prove(&credentials.secret);
+        wire.introduce(&self.label);
         wire
+    }
+
+    /// Sets the name under which nodes count the requests of later connections.
+    pub(crate) fn set_label(&mut self, label: &str) {
+        label.clone_into(&mut self.label);
     }
 
     /// Returns the time limit for setting up a connection, which from now on the driver enforces:

@@ -142,6 +142,8 @@ enum Task {
 pub(crate) struct Transport<T> {
     timing: Timing,
     credentials: Credentials,
+    /// What the client calls itself on each connection.
+    label: String,
     rng: Rng,
     now: BootTime,
     timers: Timers<Timer>,
@@ -172,6 +174,7 @@ impl<T> Transport<T> {
         Self {
             timing,
             credentials,
+            label: String::new(),
             rng: Rng::new(seed),
             now: BootTime(0),
             timers: Timers::new(),

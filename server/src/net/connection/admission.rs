@@ -74,6 +74,7 @@ impl Connection {
         self.admission
             .local
             .get_or_init(|| Arc::new(Local::new(number_of(identity), self.guest.id())));
+        self.traffic.identity.get_or_init(|| identity.into());
         self.principal.replace(principal);
         self.move_in(arrival)
     }
