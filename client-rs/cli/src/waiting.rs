@@ -115,6 +115,10 @@ impl Waiting {
         self.json || self.log || self.line.is_some()
     }
 
+    pub(super) const fn is_quiet(&self) -> bool {
+        self.quiet
+    }
+
     pub(super) fn set_place(&mut self, place: Place) {
         if self.json {
             let object = json!({

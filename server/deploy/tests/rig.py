@@ -3,6 +3,7 @@
 import functools
 import json
 import os
+import re
 import subprocess
 import tempfile
 import time
@@ -54,10 +55,17 @@ def built(pattern):
     return path
 
 
+def manual(page, heading, block=0):
+    """Returns a block of code below a heading, or else counted from the top of the page."""
+    text = (ROOT / f"docs/{page}.md").read_text()
+    section = text.split(f"\n## {heading}\n")[1] if heading else text
+    return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[block]
+
+
 @functools.cache
 def debian():
-    """Returns the root directory of a minimal Debian with systemd and needrestart."""
-    packages = ["systemd-sysv", "needrestart"]
+    """Returns the root directory of a minimal Debian with systemd, needrestart and cron."""
+    packages = ["systemd-sysv", "needrestart", "cron"]
     root = ROOT / "target/tools" / "-".join(["debian", *packages])
     if not (root / "complete").exists():
         targets = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
@@ -118,3 +126,17 @@ class WithPodman(Isolated):
 
     def inspect(self, container):
         return json.loads(self.podman("inspect", "--type=container", container))[0]
+
+    def boot(self, host, *options):
+        """Starts a machine with systemd in the network `site`. All machines share the directory `shared`."""
+        # A unit's sandbox needs to mount, and its own filter of system calls is under test.
+        # needrestart reads the memory maps of other users' processes.
+        rights = ["--cap-add=SYS_ADMIN,SYS_PTRACE", "--security-opt=seccomp=unconfined", "--systemd=always"]
+        names = [f"--name={host}", f"--hostname={host}", "--network=site"]
+        shared = f"--volume={self.home}/shared:/shared"
+        self.podman("run", "--detach", *rights, *options, shared, *names, BASE, "/sbin/init")
+        state = "systemctl is-system-running"
+        until("it is up", lambda: self.on(host, state, code=None).strip() in {"running", "degraded"})
+
+    def on(self, host, script, **options):
+        return self.podman("exec", "--workdir=/shared", host, "bash", "-ec", script, **options)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 
+import rig
 from machines import API, SANDBOX_IMAGE, TOOLS, Kubernetes, is_supported
 from rig import BASE, DIST, ROOT, WithPodman, built, run, until
 
@@ -14,15 +15,14 @@ IMAGE, OLD_IMAGE = "localhost/leasehold:new", "localhost/leasehold:old"
 OLD_MANIFEST = ROOT / "bench/tests/compat/golden/40add644/kubernetes.yaml"
 OLD_PROGRAMS = ROOT / "target/releases/40add644"
 LAST, LAST_IMAGE = "e9399314", "localhost/leasehold:last"
+APP_IMAGE = "localhost/scheduler:1"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
 INSTALL, CHANGES, RECIPES = "operate/kubernetes", "operate/kubernetes-changes", "recipes/kubernetes"
 
 
 def manual(page, heading, block=0):
-    """Returns a block of code below a heading."""
-    section = (ROOT / f"docs/{page}.md").read_text().split(f"\n## {heading}\n")[1]
-    return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[block].replace("YOUR_IMAGE", IMAGE)
+    return rig.manual(page, heading, block).replace("YOUR_IMAGE", IMAGE)
 
 
 def until_its_end(script):
@@ -56,7 +56,9 @@ class RealKubernetes(WithPodman):
         self.podman(*build, LAST_IMAGE, "--file=-", LAST_PROGRAMS, input=old)
         sandbox = f'FROM {BASE}\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]'
         self.podman(*build, SANDBOX_IMAGE, "--file=-", OLD_PROGRAMS, input=sandbox)
-        images = [IMAGE, OLD_IMAGE, LAST_IMAGE, SANDBOX_IMAGE]
+        app = f"FROM {IMAGE}\nCOPY scheduler.pl /usr/local/bin/scheduler"
+        self.podman(*build, APP_IMAGE, "--file=-", ROOT / "server/deploy/tests", input=app)
+        images = [IMAGE, OLD_IMAGE, LAST_IMAGE, SANDBOX_IMAGE, APP_IMAGE]
         self.podman("save", "--multi-image-archive", "--output", archive, *images)
 
     def shell(self, script, **options):
@@ -120,12 +122,19 @@ class RealKubernetes(WithPodman):
 
     def test_restores(self):
         self.create_namespace()
-        install = manual(INSTALL, "Install").replace("--tenant", "--tenant first --tenant second --tenant")
-        self.assertIn("I hold the lock", self.shell(install))
+        tenants = "--tenant first --tenant second --tenant third --tenant"
+        self.assertIn("I hold the lock", self.shell(manual(INSTALL, "Install").replace("--tenant", tenants)))
         self.forwarded("leaseholdd tenant apply --dir leasehold --from-env")
         for tenant, has_survivor in [("first", True), ("second", False)]:
             with self.subTest(has_survivor=has_survivor):
                 self.restore_after_revoking(tenant, has_survivor)
+        with self.subTest(uses_helm=False):
+            self.restore_after_revoking("third", has_survivor=True, uses_helm=False)
+
+    def test_a_rolling_update_and_a_late_network(self):
+        self.install()
+        for action in [self.update_the_deployment, self.run_a_job_before_its_network]:
+            self.step(action)
 
     def test_pods_that_lose_their_data(self):
         self.create_namespace()
@@ -353,10 +362,9 @@ class RealKubernetes(WithPodman):
         def logs(selector):
             return self.kubectl(f"logs -l {selector}", code=None)
 
-        self.kubectl("create -f -", input=manual(RECIPES, "Elect one leader among a Deployment's pods"))
+        self.deploy_the_scheduler()
         job = manual(RECIPES, "Run a CronJob once").replace("0 3 * * *", "* * * * *")
         self.kubectl("create -f -", input=f"{job}---\n{job.replace('name: nightly', 'name: twin')}")
-        until("one leads", lambda: logs("app=scheduler").splitlines().count("I lead") == 1)
         jobs = "batch.kubernetes.io/job-name"
 
         def have_both_ended():
@@ -368,6 +376,45 @@ class RealKubernetes(WithPodman):
         self.assertEqual(logs(jobs).count("the report is done"), 1)
         self.kubectl("delete cronjobs --all")
 
+    def deploy_the_scheduler(self):
+        deployment = manual(RECIPES, "Elect one leader among a Deployment's pods")
+        self.kubectl("create -f -", input=deployment.replace(IMAGE, APP_IMAGE))
+        self.await_one_scheduler()
+
+    def await_one_scheduler(self):
+        """Returns the leader's pod."""
+        self.kubectl("rollout status deploy/scheduler --timeout=3m")
+        until("the old pods are gone", lambda: len(self.pods("app=scheduler")) == 2)
+        until("one leads", lambda: self.kubectl("logs -l app=scheduler").splitlines().count("I lead") == 1)
+        return self.ops("observe reports/scheduler --once").split()[0]
+
+    def update_the_deployment(self):
+        def restarts():
+            statuses = (pod["status"]["containerStatuses"][0] for pod in self.pods("app=scheduler"))
+            return sum(status["restartCount"] for status in statuses)
+
+        self.deploy_the_scheduler()
+        self.kubectl("rollout restart deploy/scheduler")
+        leader = self.await_one_scheduler()
+        # Longer than a liveness probe may fail.
+        time.sleep(40)
+        self.assertEqual(restarts(), 0)
+        self.kubectl(f"exec {leader} -- touch /tmp/hang")
+        until("the probe ends the leader", lambda: restarts() == 1, 120)
+        self.assertNotEqual(self.await_one_scheduler(), leader)
+
+    def run_a_job_before_its_network(self):
+        """A Service refuses connections until it selects a pod."""
+        self.kubectl("create service clusterip late --tcp=7400")
+        late = "env: [{ name: LEASEHOLD_ENDPOINTS, value: 'late:7400' }]\n              envFrom:"
+        self.kubectl("create -f -", input=manual(RECIPES, "Run a CronJob once").replace("envFrom:", late))
+        self.kubectl("create job early --from=cronjob/nightly")
+        until("it runs", lambda: [pod["status"]["phase"] for pod in self.pods("job-name=early")] == ["Running"])
+        time.sleep(3)
+        self.kubectl(f"set selector service late {NODES}")
+        self.kubectl("wait job/early --for=condition=Complete --timeout=1m")
+        self.assertIn("the report is done", self.kubectl("logs job/early"))
+
     def forwarded(self, script, **options):
         """Runs commands as the operator, through a forwarded port."""
         connect = manual(CHANGES, "Use the cluster from your machine").splitlines()[:2]
@@ -376,8 +423,15 @@ class RealKubernetes(WithPodman):
     def token(self):
         return int(self.ops("lock demo --wait 2m --timeout 2m -- printenv LEASEHOLD_TOKEN").split()[-1])
 
-    def restore_after_revoking(self, tenant, has_survivor):
+    def restore_after_revoking(self, tenant, has_survivor, uses_helm=True):
         def step(block):
+            script = manual("operate/restore", "Restore on Kubernetes", block)
+            if uses_helm:
+                return script
+            script = re.sub("helm .*maintenance=true\n", lambda _: step_without_helm(5), script)
+            return re.sub("helm .*maintenance=false\n", lambda _: step_without_helm(6), script)
+
+        def step_without_helm(block):
             return manual("operate/restore", "Restore on Kubernetes", block)
 
         self.shell(f"cp -r leasehold/clients/{tenant} .")

@@ -2,28 +2,15 @@
 
 import json
 
-from rig import BASE, DIST, Isolated, WithPodman, built, debian, run, until
+from rig import DIST, Isolated, WithPodman, built, debian, run, until
 
 HOSTS = ["lock-a", "lock-b", "lock-c"]
 INSTALL = "apt-get install -y --reinstall /dist/leasehold_*.deb /dist/leasehold-server_*.deb"
 
 
 class Debs(WithPodman):
-    def on(self, host, script, **options):
-        return self.podman("exec", "--workdir=/shared", host, "bash", "-ec", script, **options)
-
     def client(self, name, arguments, **options):
         return self.on("lock-b", f". prod/clients/{name}/env; leasehold {arguments}", **options)
-
-    def boot(self, host):
-        # The unit's sandbox needs to mount, and its own filter of system calls is under test.
-        # needrestart reads the memory maps of other users' processes.
-        rights = ["--cap-add=SYS_ADMIN,SYS_PTRACE", "--security-opt=seccomp=unconfined", "--systemd=always"]
-        mounts = [f"--volume={DIST}:/dist:ro", f"--volume={self.home}/shared:/shared"]
-        names = [f"--name={host}", f"--hostname={host}", "--network=site"]
-        self.podman("run", "--detach", *rights, *mounts, *names, BASE, "/sbin/init")
-        state = "systemctl is-system-running"
-        until("it is up", lambda: self.on(host, state, code=None).strip() in {"running", "degraded"})
 
     def token(self, tenant):
         return int(self.client(tenant, f"lock {tenant}/job -- printenv LEASEHOLD_TOKEN"))
@@ -35,7 +22,7 @@ class Debs(WithPodman):
         (self.home / "shared").mkdir()
         self.podman("network", "create", "site")
         for host in HOSTS:
-            self.boot(host)
+            self.boot(host, f"--volume={DIST}:/dist:ro")
             self.on(host, INSTALL)
         self.on("lock-a", f"leaseholdd init --cluster prod --tenant red --tenant green {' '.join(HOSTS)}")
         for host in HOSTS:

@@ -14,7 +14,7 @@ use leasehold_harness::documents::{self, Block, Document, TESTED_ELSEWHERE};
 use leasehold_harness::process::tool;
 
 /// Languages of blocks that some test runs, or that cannot be run.
-const LANGUAGES: [&str; 13] = [
+const LANGUAGES: [&str; 14] = [
     "console",
     "sh",
     "toml",
@@ -26,6 +26,7 @@ const LANGUAGES: [&str; 13] = [
     "java",
     "xml",
     "yaml",
+    "ini",
     "text",
     "",
 ];

@@ -118,7 +118,8 @@ pub(super) struct Args {
     /// exits sooner. It is also the lock's TTL if the cluster allows one this long; otherwise --ttl is
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "also")]
     min_hold: Option<Duration>,
-    /// Exit with this code if another client holds the lock, or the wait for it times out
+    /// Exit with this code if another client holds the lock, or the wait for it times out. With 0 and
+    /// --quiet, print nothing then
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = NOT_ACQUIRED)]
     conflict_exit_code: u8,
     /// Deprecated: write a line to standard error for each position in the queue

@@ -182,7 +182,7 @@ pub(super) async fn run(
     waiting: Waiting,
     conflict_exit_code: u8,
 ) -> Result<ExitCode, CliError> {
-    let json = order.options.json;
+    let (json, is_quiet) = (order.options.json, waiting.is_quiet());
     let mut signals = Signals::of(&PASSED_ON)?;
     let mut keeper =
         Keeper::start(order, &Launch { command: command.to_vec(), grace, lead: grace }).await?;
@@ -198,13 +198,14 @@ pub(super) async fn run(
     match word {
         Some(Word::Held) => {}
         Some(Word::Failed { error, exit }) => {
-            note_failure(json, &error);
+            let exit = if exit == crate::exit::NOT_ACQUIRED { conflict_exit_code } else { exit };
+            // Cron mails every line, and the caller has declared this outcome a success.
+            let is_silent = exit == 0 && is_quiet && !json;
+            if !is_silent {
+                note_failure(json, &error);
+            }
             keeper.dismiss(GOODBYE_WAITING).await;
-            return Ok(ExitCode::from(if exit == crate::exit::NOT_ACQUIRED {
-                conflict_exit_code
-            } else {
-                exit
-            }));
+            return Ok(ExitCode::from(exit));
         }
         _ => {
             keeper.kill_tree().await;

@@ -68,6 +68,10 @@ fn a_lock_that_is_held_is_not_acquired() {
         seen == json!([120, "timed_out", server.tokens("k")])
     });
     exits(&server, 0, &["lock", "k", "--try", "-E", "0", "--", "false"]);
+    for (options, is_silent) in [("-qE0", true), ("-E0", false), ("-qE7", false)] {
+        let output = run(&server, &["lock", "k", "--try", options, "--", "false"]);
+        assert_eq!(output.stderr.is_empty(), is_silent, "{options}: {output:?}");
+    }
     exits(&server, 7, &["lock", "k", "--wait", "50ms", "--conflict-exit-code=7", "--", "true"]);
     // Neither the command's own code nor an outage is a conflict.
     exits(&server, 120, &["lock", "free", "-E", "0", "--", "sh", "-c", "exit 120"]);
