@@ -67,12 +67,20 @@ Times need a unit: 500ms, 15s, 2m, 1h, 1d, 1.5s, 1m30s.";
 
 /// Returns what to do next about an error with this name and message, if one thing helps in most cases.
 pub(super) fn next_step(error: &str, message: &str) -> Option<&'static str> {
+    let is_caused_by = |refusal: ErrorCode| message.contains(&refusal.to_string());
     Some(match ErrorCode::from_name(error)? {
         ErrorCode::UNREACHABLE if message.contains(LARGE_PACKETS_HINT) => {
             "The port is open. See \"A TLS handshake gets no answer\" in docs/operate/troubleshoot.md."
         }
+        ErrorCode::UNREACHABLE if is_caused_by(ErrorCode::TOO_MANY_CONNECTIONS) => {
+            "The node is full. See \"When a node runs out of connections\" in docs/operate/neighbours.md."
+        }
+        ErrorCode::UNREACHABLE if is_caused_by(ErrorCode::QUOTA_REACHED) => {
+            "Close other clients of this identity, or raise its quota `connections`: docs/operate/access.md."
+        }
         ErrorCode::UNREACHABLE => {
             "LEASEHOLD_ENDPOINTS or --endpoints must name client ports of nodes, by default 7400. \
+             If the nodes are down, start them; if their data is lost, see docs/operate/restore.md. \
              To start a cluster on this machine: `leaseholdd dev`."
         }
         ErrorCode::NO_QUORUM => "`leasehold status` shows which nodes are missing.",
@@ -200,6 +208,9 @@ impl From<Error> for CliError {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_protocol::conn::CloseReason;
+    use leasehold_protocol::reply::ErrorReply;
+
     use super::*;
 
     #[test]
@@ -225,6 +236,15 @@ mod tests {
         assert_eq!(exit(ErrorCode::NOT_OWNER), REFUSED);
         assert_eq!(exit(ErrorCode::DEADLINE), UNKNOWN);
         assert_eq!(exit(ErrorCode::KEY_EMPTY), USAGE);
+    }
+
+    #[test]
+    fn a_node_that_refuses_the_connection_gets_no_advice_about_ports() {
+        for code in [ErrorCode::TOO_MANY_CONNECTIONS, ErrorCode::QUOTA_REACHED] {
+            let refusal = CloseReason::RefusedByPeer(ErrorReply::new(code, code.text()));
+            let step = next_step("unreachable", &format!("a:1: {refusal}")).expect("a step");
+            assert!(step.contains("connections") && !step.contains("ports"), "{step}");
+        }
     }
 
     #[test]

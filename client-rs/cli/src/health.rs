@@ -276,8 +276,7 @@ impl Verdict {
         let healthy = with(NodeState::Healthy).len();
         if self.health == Health::NoMajority {
             let answering = of - with(NodeState::Unreachable).len();
-            let voting = answering - SHUT_OUT.map(|state| with(state).len()).iter().sum::<usize>();
-            let what = if voting > of / 2 { "NO LEADER YET" } else { "NO MAJORITY" };
+            let what = if self.could_elect() { "NO LEADER YET" } else { "NO MAJORITY" };
             let text = format!("{what}: {answering} of {of} nodes answer; nothing is granted");
             return text + &self.problems(&[NodeState::Stuck]) + &self.problems(&SHUT_OUT);
         }
@@ -299,6 +298,14 @@ impl Verdict {
             NodeState::Differs,
         ]);
         text + &self.problems(&SHUT_OUT)
+    }
+
+    /// Returns whether a majority of the nodes answers and takes part.
+    pub(super) fn could_elect(&self) -> bool {
+        let is_out =
+            |state: &&NodeState| **state == NodeState::Unreachable || SHUT_OUT.contains(state);
+        let voting = self.nodes.len() - self.nodes.values().filter(is_out).count();
+        voting > self.nodes.len() / 2
     }
 
     /// Says how many more nodes may fail.
@@ -323,7 +330,7 @@ impl Verdict {
         text
     }
 
-    fn with(&self, state: NodeState) -> Vec<NodeId> {
+    pub(super) fn with(&self, state: NodeState) -> Vec<NodeId> {
         self.nodes.iter().filter(|(_, of)| **of == state).map(|(node, _)| *node).collect()
     }
 

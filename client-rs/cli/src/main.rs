@@ -24,6 +24,7 @@ mod listing;
 mod lock;
 mod ls;
 mod member;
+mod next_step;
 mod observe;
 mod options;
 mod output;

@@ -13,7 +13,7 @@ use super::exit::{CliError, DEGRADED, UNAVAILABLE};
 use super::health::{self, Health, Reported, Verdict};
 use super::options::Options;
 use super::output::{Style, Table, hint, say_styled};
-use super::{json, links, say};
+use super::{json, links, next_step, say};
 
 /// Pause between two queries of `--wait-healthy`.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -134,6 +134,9 @@ fn show(reported: &Reported, verdict: &Verdict) -> Result<(), CliError> {
             problem.text
         ))?;
     }
+    if let Some(step) = next_step::of(verdict, reported) {
+        say(&format!("next: {step}"))?;
+    }
     say(&verdict.tolerance())?;
     say(&format!("cluster {} ({}), shards: {}", reported.name, status.cluster, status.shards))?;
     if let Some(release) = reported.rollback_release() {
@@ -215,6 +218,7 @@ fn object(reported: &Reported) -> Value {
         "cluster_name": reported.name,
         "health": verdict.health.name(),
         "may_fail": verdict.may_fail,
+        "next_step": next_step::of(&verdict, reported),
         "rollback_release": reported.rollback_release(),
         "problems": reported.problems().iter().map(problem).collect::<Value>(),
         "shards": status.shards,

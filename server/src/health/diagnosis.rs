@@ -79,10 +79,16 @@ pub(super) fn lost_majority(emptied: &[NodeId], reason: String) -> Problem {
     Kind::LostMajority.problem(emptied, reason)
 }
 
-/// Says why nothing is granted, and how an operator may end that.
+/// Says why nothing is granted, and what an operator must do meanwhile.
 pub(super) fn quarantine(is_restored: bool) -> Problem {
     let why = "the cluster is in quarantine: it grants nothing while locks of an earlier cluster may be valid";
-    let end = if is_restored { "" } else { ". If there was none, run `leasehold end-quarantine`" };
+    let end = if is_restored {
+        ". If that had an access policy, apply it again now with `leaseholdd tenant apply`, or what was \
+         revoked since the backup works again: docs/operate/restore.md"
+    } else {
+        ". If there was none, run `leasehold end-quarantine`. If there was one, restore its backup, or else \
+         apply its access policy again now, because revoked credentials may work again: docs/operate/restore.md"
+    };
     Kind::Quarantine.warning(&[], format!("{why}{end}"))
 }
 

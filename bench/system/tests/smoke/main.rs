@@ -1,6 +1,7 @@
 //! Short tests of real clusters, which need neither root nor other programs. Part of `make test`.
 
 mod access;
+mod advice;
 mod backup_files;
 mod bad_input;
 mod blocking;

@@ -125,9 +125,13 @@ impl Delivery {
             return Self::Files;
         }
         let call = Call::default();
-        let Some(policy) = call.fetch(dir).ok().filter(|it| it.edition > 0) else {
+        let Ok(policy) = call.fetch(dir) else { return Self::Later };
+        if policy.edition == 0 {
+            let why = "the cluster has no access policy any more, so its nodes use their own files; \
+                       `leaseholdd tenant apply` gives it the policy of this directory";
+            dir.warning = Some(why.to_owned());
             return Self::Later;
-        };
+        }
         if let Err(why) = policy::follow(dir, &call, &policy) {
             dir.warning = Some(why);
             return Self::Later;

@@ -1,0 +1,51 @@
+//! What an operator does about the nodes that take no part. `status` prints it.
+//!
+//! Only nodes know of lost data and of a quarantine, so they give that advice themselves, in their problems.
+//! Invariant: without a quorum, no step empties or replaces a node, because it may have the last copy of the data.
+
+use super::health::{Health, NodeState, Reported, Verdict, list};
+
+const REPLACING: &str = "docs/operate/members.md#replace-a-node";
+
+/// Returns `None` if nothing is wrong, or if the nodes have named the step.
+pub(super) fn of(verdict: &Verdict, reported: &Reported) -> Option<String> {
+    let is_explained = reported.problems().iter().any(|problem| problem.kind == "lost_majority");
+    // A leader takes a moment to notice that its followers are gone.
+    let has_quorum = verdict.health != Health::NoMajority && verdict.could_elect();
+    if has_quorum { with_quorum(verdict) } else { (!is_explained).then(|| without_quorum(verdict)) }
+}
+
+fn without_quorum(verdict: &Verdict) -> String {
+    let missing = verdict.with(NodeState::Unreachable);
+    if verdict.could_elect() {
+        return "wait a few seconds for an election; if none succeeds, see docs/operate/sick-nodes.md"
+            .to_owned();
+    }
+    if missing.is_empty() {
+        return "run `leaseholdd doctor` on each node, and empty none before you have read \
+                docs/operate/restore.md"
+            .to_owned();
+    }
+    format!(
+        "check the machine and the network of {}: the cluster goes on when a majority is back. If too \
+         few can come back, keep the data of the others, and follow docs/operate/restore.md",
+        list(&missing)
+    )
+}
+
+fn with_quorum(verdict: &Verdict) -> Option<String> {
+    let lost = [NodeState::Wiped, NodeState::RolledBack].map(|state| verdict.with(state)).concat();
+    if !lost.is_empty() {
+        let lost = list(&lost);
+        return Some(format!(
+            "replace {lost}, unless it has `rejoin` and does so itself: {REPLACING}"
+        ));
+    }
+    let missing = verdict.with(NodeState::Unreachable);
+    (!missing.is_empty()).then(|| {
+        let missing = list(&missing);
+        format!(
+            "start {missing} again. If the machine is gone for good, replace {missing}: {REPLACING}"
+        )
+    })
+}
