@@ -130,7 +130,11 @@ pub enum RestoreError {
         build_ms: u64,
     },
     /// The survivor's files cannot be used.
-    #[error("{}: shard {shard}: {reason}", path.display())]
+    #[error(
+        "{}: shard {shard}: {reason}. Keep this directory as it is. Salvage another node that has its \
+         data, or else restore your newest backup: docs/operate/restore.md",
+        path.display()
+    )]
     Survivor {
         /// The survivor's data directory.
         path: PathBuf,

@@ -1,6 +1,7 @@
 //! `backup create PLACE`, `backup verify PLACE`, `backup fetch s3://BUCKET/NAME FILE`.
 
 use std::ffi::OsString;
+use std::future::pending;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -8,11 +9,13 @@ use leasehold::Client;
 use leasehold::ids::{ClusterId, ShardId};
 use leasehold_backup::{Contents, Error, Place, ShardContents, Source};
 use leasehold_protocol::reply::{BackupReply, ErrorReply};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::exit::{CliError, FAILED};
 use super::options::Options;
 use super::say;
+use super::signals::{Signals, ended_by};
 use super::times::{utc, wall_ms};
 
 #[derive(clap::Args, Debug)]
@@ -51,9 +54,11 @@ struct FetchArgs {
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     match args.verb {
         Verb::Create(PlaceArg { place }) => {
-            let place = Place::parse(&place)?;
-            let contents = create(&options.connect().await?, &place).await?;
-            tell(options, "written", &place, &contents)
+            let (place, client) = (Place::parse(&place)?, options.connect().await?);
+            let (source, wall_ms) = (Online(&client), wall_ms().map_err(CliError::Io)?);
+            let mut stop = Stop::new()?;
+            let created = leasehold_backup::create(&source, &place, wall_ms, stop.comes()).await;
+            stop.or(|| tell(options, "written", &place, &created?))
         }
         Verb::Verify(PlaceArg { place }) => {
             let place = Place::parse(&place)?;
@@ -61,28 +66,44 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
             tell(options, "sound", &place, &contents)
         }
         Verb::Fetch(FetchArgs { object, file }) => {
-            let place = Place::parse(&object)?;
-            let contents = leasehold_backup::fetch(&place, &file).await?;
-            tell(options, "fetched", &place, &contents)
+            let (place, mut stop) = (Place::parse(&object)?, Stop::new()?);
+            let fetched = leasehold_backup::fetch(&place, &file, stop.comes()).await;
+            stop.or(|| tell(options, "fetched", &place, &fetched?))
         }
+    }
+}
+
+/// Holds an ending signal back until the draft is removed.
+struct Stop {
+    signals: Signals,
+    caught: Option<Signal>,
+}
+
+impl Stop {
+    fn new() -> Result<Self, CliError> {
+        Ok(Self { signals: Signals::new()?, caught: None })
+    }
+
+    async fn comes(&mut self) {
+        self.caught = Some(self.signals.next().await);
+    }
+
+    /// Returns the signal's exit code, or else goes on.
+    fn or(self, go_on: impl FnOnce() -> Result<ExitCode, CliError>) -> Result<ExitCode, CliError> {
+        self.caught.map_or_else(go_on, |signal| Ok(ended_by(signal)))
     }
 }
 
 /// Runs `backup_create` of `pipe`.
 pub(super) async fn create_object(client: &Client, place: &str) -> Result<Value, CliError> {
-    let place = Place::parse(place.as_ref())?;
-    Ok(object(&create(client, &place).await?))
+    let (place, wall_ms) = (Place::parse(place.as_ref())?, wall_ms().map_err(CliError::Io)?);
+    Ok(object(&leasehold_backup::create(&Online(client), &place, wall_ms, pending()).await?))
 }
 
 /// Runs `backup_verify` of `pipe`.
 pub(super) async fn verify_object(place: &str) -> Result<Value, CliError> {
     let place = Place::parse(place.as_ref())?;
     Ok(object(&leasehold_backup::verify(&place).await?))
-}
-
-async fn create(client: &Client, place: &Place) -> Result<Contents, CliError> {
-    let wall_ms = wall_ms().map_err(CliError::Io)?;
-    Ok(leasehold_backup::create(&Online(client), place, wall_ms).await?)
 }
 
 /// A cluster that a client is connected to.
@@ -119,7 +140,9 @@ impl From<Error> for CliError {
             Error::Usage(text) => Self::Usage(text),
             Error::Cluster(reply) => leasehold::Error::new(reply.code, reply.message).into(),
             Error::Io(error) => Self::Io(error),
-            Error::Failed(text) => Self::Command { code: FAILED, text },
+            Error::Failed(_) | Error::Stopped => {
+                Self::Command { code: FAILED, text: error.to_string() }
+            }
         }
     }
 }

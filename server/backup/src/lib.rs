@@ -14,7 +14,9 @@ mod store;
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 
+use futures_util::future::{Either, select};
 use leasehold_core::backup::Unsound;
 use leasehold_protocol::backup::{BackupHeader, BackupWriter};
 use leasehold_protocol::error::ErrorCode;
@@ -48,6 +50,9 @@ pub enum Error {
     /// The backup is damaged, or the store failed.
     #[error("{0}")]
     Failed(String),
+    /// The caller has asked to stop.
+    #[error("the backup was interrupted")]
+    Stopped,
 }
 
 /// The cluster that is backed up.
@@ -87,13 +92,18 @@ pub async fn verify(place: &Place) -> Result<Contents, Error> {
 }
 
 /// Writes a backup of `source` to `place`, which must not exist. `wall_ms` is the present time in
-/// Unix milliseconds.
-pub async fn create(source: &impl Source, place: &Place, wall_ms: u64) -> Result<Contents, Error> {
+/// Unix milliseconds. If `stop` ends first, the draft is removed, and the result is `Error::Stopped`.
+pub async fn create(
+    source: &impl Source,
+    place: &Place,
+    wall_ms: u64,
+    stop: impl Future<Output = ()>,
+) -> Result<Contents, Error> {
     match place {
-        Place::File(path) => create_with(source, FileDraft::new(path)?, place, wall_ms).await,
+        Place::File(path) => create_with(source, FileDraft::new(path)?, place, wall_ms, stop).await,
         Place::Object(name) => {
             let draft = ObjectDraft::new(Object::open(name)?).await?;
-            create_with(source, draft, place, wall_ms).await
+            create_with(source, draft, place, wall_ms, stop).await
         }
     }
 }
@@ -103,38 +113,52 @@ async fn create_with(
     mut draft: impl Draft,
     place: &Place,
     wall_ms: u64,
+    stop: impl Future<Output = ()>,
 ) -> Result<Contents, Error> {
-    let written = write_at_last(source, &mut draft, wall_ms).await;
-    let published = publish(written, &mut draft, place).await;
+    let work = async {
+        write_at_last(source, &mut draft, wall_ms).await?;
+        publish(&mut draft, place).await
+    };
+    let published = unless(stop, work).await;
     if let Err(error) = draft.discard().await {
         source.warn(&error.to_string());
     }
     published
 }
 
-/// Copies an object to a file, and checks it.
-pub async fn fetch(place: &Place, path: &Path) -> Result<Contents, Error> {
+/// Copies an object to a file, and checks it. See `create` for `stop`.
+pub async fn fetch(
+    place: &Place,
+    path: &Path,
+    stop: impl Future<Output = ()>,
+) -> Result<Contents, Error> {
     let Place::Object(name) = place else {
         return Err(Error::Usage(format!("{place} is not of the form s3://BUCKET/NAME")));
     };
     let object = Object::open(name)?;
     let mut draft = FileDraft::new(path)?;
-    let written = match draft.begin().await {
-        Ok(()) => object.copy_to(&mut draft).await,
-        Err(error) => Err(error),
+    let work = async {
+        draft.begin().await?;
+        object.copy_to(&mut draft).await?;
+        publish(&mut draft, place).await
     };
-    let published = publish(written, &mut draft, place).await;
+    let published = unless(stop, work).await;
     let discarded = draft.discard().await;
     published.and_then(|contents| discarded.map(|()| contents))
 }
 
-/// Publishes a draft if it was written completely and is sound.
-async fn publish(
-    written: Result<(), Error>,
-    draft: &mut impl Draft,
-    place: &Place,
+async fn unless(
+    stop: impl Future<Output = ()>,
+    work: impl Future<Output = Result<Contents, Error>>,
 ) -> Result<Contents, Error> {
-    written?;
+    match select(pin!(stop), pin!(work)).await {
+        Either::Left(_) => Err(Error::Stopped),
+        Either::Right((result, _)) => result,
+    }
+}
+
+/// Publishes a draft that was written completely, if it is sound.
+async fn publish(draft: &mut impl Draft, place: &Place) -> Result<Contents, Error> {
     draft.end().await?;
     let contents = draft.check(place).await?;
     draft.publish().await?;

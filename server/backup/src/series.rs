@@ -54,7 +54,7 @@ impl Series {
     /// Makes a backup that is named by the present time.
     pub async fn add(&self, source: &impl Source, now_ms: u64) -> Result<(Place, Contents), Error> {
         let place = self.folder.place(&self.name(now_ms));
-        let contents = create(source, &place, now_ms).await?;
+        let contents = create(source, &place, now_ms, std::future::pending()).await?;
         Ok((place, contents))
     }
 

@@ -11,7 +11,7 @@ use super::RestoreError;
 use crate::disk::linux::LinuxDisk;
 use crate::env::Clock as _;
 use crate::exit::Exit;
-use crate::identity::Remains;
+use crate::identity::{DataDirError, Remains};
 use crate::node::Production;
 use crate::raft;
 use crate::rt::clock::OsClock;
@@ -37,7 +37,14 @@ pub(super) fn read_shards<T: Send + 'static>(
     path: &Path,
     look: fn(&State) -> T,
 ) -> Result<(BackupHeader, Vec<T>), RestoreError> {
-    let remains = Remains::open(path)?;
+    let remains = Remains::open(path).map_err(|error| match error {
+        DataDirError::LogMissing { path: core } => RestoreError::Survivor {
+            path: path.to_owned(),
+            shard: "of a core".to_owned(),
+            reason: format!("{} has no log", core.display()),
+        },
+        error => error.into(),
+    })?;
     let (owner, record) = (&remains.owner, &remains.promise.record);
     let inputs: Vec<Input> = (0..owner.cores)
         .map(|core| Input {
@@ -83,7 +90,7 @@ async fn read_core<T>(
     let of_core = |error: &dyn ToString| (format!("of core {}", identity.core), error.to_string());
     let disk = LinuxDisk::open_to_read(&dir).map_err(|error| of_core(&error))?;
     let inspected = Wal::<Production>::inspect(&identity, &disk).await;
-    let mut logs = inspected.map_err(|error| of_core(&error))?;
+    let mut logs = inspected.map_err(|error| of_core(&error.finding()))?;
     let mut found = Vec::new();
     for shard in shards {
         let log = logs.remove(&shard).unwrap_or_default();

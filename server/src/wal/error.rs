@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use leasehold_protocol::ids::ShardId;
 
-/// What an operator should do about a log that must not be used.
-const REMEDY: &str = "the other members still have the data: move this node's data directory \
-                      away and let the node join again as a new member";
+/// What an operator should do about a log that must not be used. It ends the message.
+const REMEDY: &str = ". Remedy: if the other members have a quorum, move this node's data directory away \
+                      and let the node join again as a new member. Otherwise keep it, and see \
+                      docs/operate/restore.md";
 
 /// Why a log cannot be opened. Nothing was changed on disk unless the variant says so.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +50,7 @@ pub enum WalError {
         found: u32,
     },
     /// Bytes that were durable are damaged or missing: acknowledged changes may be lost.
-    #[error("{file} is damaged at offset {offset}: {reason}. Remedy: {REMEDY}")]
+    #[error("{file} is damaged at offset {offset}: {reason}{REMEDY}")]
     Damaged {
         /// The segment.
         file: String,
@@ -62,7 +63,7 @@ pub enum WalError {
     #[error("there is no log")]
     Missing,
     /// Entries that are still needed are missing from all segments.
-    #[error("entries {first}..={last} of shard {shard} are missing. Remedy: {REMEDY}")]
+    #[error("entries {first}..={last} of shard {shard} are missing{REMEDY}")]
     MissingEntries {
         /// The shard.
         shard: ShardId,
@@ -77,6 +78,11 @@ pub enum WalError {
 }
 
 impl WalError {
+    /// Returns what is wrong, without the advice for a member of a working cluster.
+    pub fn finding(&self) -> String {
+        self.to_string().trim_end_matches(REMEDY).to_owned()
+    }
+
     pub(crate) fn io(operation: &'static str, file: &str, source: io::Error) -> Self {
         Self::Io { operation, file: file.to_owned(), source }
     }

@@ -92,7 +92,7 @@ pub enum DataDirError {
     #[error(
         "{} has no log, though this node has written one: bring the directory back as it was (is \
          its file system mounted?). If it is lost, move the whole data directory away and add the \
-         node under a new id; a single node is restored from a backup",
+         node under a new id; a cluster without a quorum is restored from a backup",
         path.display()
     )]
     LogMissing {
