@@ -353,6 +353,21 @@ fn dashboard_and_alerts_use_metrics_that_exist() {
 }
 
 #[test]
+fn the_dashboard_has_every_metric_that_explains_latency() {
+    let (page, queries) = (read("docs/operate/latency.md"), queries().join("\n"));
+    let table = page.lines().filter(|line| line.starts_with('|'));
+    let named: Vec<_> = table
+        .flat_map(|line| line.split('`'))
+        .filter(|word| word.starts_with("leasehold_"))
+        .collect();
+    assert!(named.len() > 5, "{named:?}");
+    for metric in named {
+        // A panel may compute the quantiles from the histogram.
+        assert!(queries.contains(metric.trim_end_matches("_recent")), "{metric}");
+    }
+}
+
+#[test]
 fn prometheus_understands_queries_and_configuration() {
     if !has_promtool() {
         return;
