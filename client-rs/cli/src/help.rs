@@ -81,6 +81,13 @@ pub(super) fn parse() -> Args {
             hint("To end another client's hold: `leasehold request-release` or `force-release`.");
             std::process::exit(USAGE.into());
         }
+        if lacks_separator(&error) {
+            // There is no better place for this error.
+            let _ = error.print();
+            hint("Put `--` before the command, as in `leasehold lock KEY -- COMMAND`.");
+            leasehold_log::flush();
+            std::process::exit(USAGE.into());
+        }
         error.exit()
     })
 }
@@ -97,6 +104,17 @@ fn is_release(error: &clap::Error) -> bool {
     let words = ["unlock", "release"];
     error.kind() == ErrorKind::InvalidSubcommand
         && matches!(given, Some(ContextValue::String(verb)) if words.contains(&verb.as_str()))
+}
+
+/// Whether a command follows the key without `--`, as it does for `flock`.
+fn lacks_separator(error: &clap::Error) -> bool {
+    let is_given = |word: &str| std::env::args_os().any(|argument| argument == word);
+    let unexpected = error.get(ContextKind::InvalidArg);
+    let is_word = matches!(unexpected, Some(ContextValue::String(text)) if !text.starts_with('-'));
+    error.kind() == ErrorKind::UnknownArgument
+        && is_word
+        && ["lock", "elect", "guard", "run"].into_iter().any(is_given)
+        && !is_given("--")
 }
 
 fn command() -> Command {

@@ -88,7 +88,10 @@ impl<E: Env> Shard<E> {
                 continue;
             };
             match self.try_upgrade(leadership).await {
-                Ok(()) => tracing::info!(shard = self.id.0, "uses the rules of 0.7.0"),
+                Ok(()) => tracing::info!(
+                    shard = self.id.0,
+                    "uses the newest rules, which need 0.7.0 or later"
+                ),
                 Err(Obstacle::Unfinished) => E::Rt::sleep(RETRY_AFTER).await,
                 Err(obstacle) => {
                     if self.upgrade.obstacle.get() != Some(obstacle) {

@@ -37,6 +37,19 @@ fn control_characters_reach_no_terminal_and_a_closed_standard_error_is_no_fault(
 }
 
 #[test]
+fn a_command_without_the_separator_gets_a_hint() {
+    let server = TestServer::start();
+    let has_hint = |line: &str| {
+        let output = exits(&server, 2, &line.split(' ').collect::<Vec<_>>());
+        text(&output.stderr).contains("Put `--` before the command")
+    };
+    assert!(
+        has_hint("lock k sleep 1") && has_hint("elect k me sleep 1") && has_hint("guard sleep 1")
+    );
+    assert!(!has_hint("lock k --nonsense -- true") && !has_hint("get k more"));
+}
+
+#[test]
 fn bad_input_is_refused_with_its_name() {
     let server = TestServer::start();
     let long = "x".repeat(513);
