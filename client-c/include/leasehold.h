@@ -64,7 +64,8 @@
  * must be made again, unless they are patient.
  *
  * THREADS. Any function may be called from any thread at any time, also in atexit handlers and in
- * the destructors of globals and thread-locals, but not from signal handlers.
+ * the destructors of globals and thread-locals, but not from signal handlers. While dlopen or
+ * dlclose runs a plugin's constructors or destructors, no thread can start, so opening a client fails.
  * Each client has one thread of its own, named `leasehold`, with all signals blocked. It never
  * runs your code: callbacks run only inside leasehold_dispatch, on the thread that calls it.
  * The library places its threads where a pinned or real-time caller cannot starve them: usually on
@@ -86,7 +87,8 @@
  * SANDBOXES. TLS needs the system call getrandom. If a filter answers it with EPERM, the process aborts.
  *
  * LINKING. Both libraries define only names that begin with `leasehold_`, so they work beside a
- * program's own OpenSSL or AWS-LC. They allocate only with malloc, and have no destructors. Programs that were built with an older 0.x header run with newer
+ * program's own OpenSSL or AWS-LC. They allocate only with malloc, and have no destructors.
+ * Programs that were built with an older 0.x header run with newer
  * libraries of the same soname. For ThreadSanitizer, link the shared library, and use the suppressions
  * in share/libleasehold/tsan.supp.
  *

@@ -67,6 +67,15 @@ check_pages() {
     ((alignment >= 65536)) || { echo "$1 is aligned for pages of only $((alignment)) bytes" >&2; exit 1; }
 }
 
+# check_guest FILE: fails if the C library would use its host's allocator, or dismantle its cryptography at exit.
+check_guest() {
+    if "${tools}nm" --dynamic --undefined-only "$1" | grep -E 'sdallocx|OPENSSL_' ||
+        "${tools}readelf" --sections --wide "$1" | grep -F .fini_array; then
+        echo "$1 must not have the above; see client-c/build.rs" >&2
+        exit 1
+    fi
+}
+
 # split PROFILE FILE: puts a stripped copy into the stage's `built`, and the symbols into `debug`.
 split() {
     local from=target/$triple/$1/$2 debug=$stage/debug/${2/_c.so/.so}.debug
@@ -82,6 +91,7 @@ strip_all() {
     split shipped leasehold
     split shipped leasehold-grpc
     split shipped-capi libleasehold_c.so
+    check_guest "$stage/built/libleasehold_c.so"
     "${tools}objcopy" --strip-debug -R .llvmbc -R .llvmcmd "target/$triple/shipped-capi/libleasehold_c.a" \
         "$stage/built/libleasehold_c.a"
 }
