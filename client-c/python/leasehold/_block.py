@@ -14,7 +14,7 @@ _ADVICE = "Enter and leave the block in one task, or call check() before each st
 
 
 class Block:
-    """Belongs to the task that has entered it. If that task ends first, the work has moved.
+    """Belongs to the task that has entered it, unless it lies in a generator that another task runs.
 
     As in `asyncio.timeout`, a cancellation by somebody else stays one. Before Python 3.11 a task
     cannot tell two cancellations apart; then the loss of the lock is reported.
@@ -36,12 +36,15 @@ class Block:
         if self._is_lost:
             return
         self._is_lost = True
-        if self._task.done():
-            worker = _task_inside(self._generators)
-            if worker is None:
-                text = f"the lock {self._key!r} is lost, and its work cannot be stopped. {_ADVICE}"
-                self._task.get_loop().call_exception_handler({"message": text})
-                return
+        worker = _task_inside(self._generators)
+        if worker is None and self._task.done():
+            self._report(f"its work cannot be stopped. {_ADVICE}")
+            return
+        if worker is None and self._generators:
+            # The cancellation will not pass through the block, so nothing turns it into LockLost.
+            self._report("its generator rests at a `yield`, so the task that began it is cancelled")
+        if worker is not None and worker is not self._task:
+            self._task.remove_done_callback(self._warn_of_move)
             self._task, self._cancelling = worker, 0
         self._was_cancelled = True
         self._task.cancel()
@@ -53,6 +56,10 @@ class Block:
             return False
         others = getattr(self._task, "uncancel", lambda: 0)()
         return others <= self._cancelling and isinstance(error, asyncio.CancelledError)
+
+    def _report(self, consequence: str) -> None:
+        text = f"the lock {self._key!r} is lost, and {consequence}"
+        self._task.get_loop().call_exception_handler({"message": text})
 
     def _warn_of_move(self, task: asyncio.Task[Any]) -> None:
         # A cancelled task drops its generators, and nobody continues them.
@@ -68,9 +75,12 @@ def _calling_generators() -> Iterator[FrameType]:
     """Yields the frames of the asynchronous generators on the stack. Any task may resume those."""
     frame = inspect.currentframe()
     while frame is not None:
-        if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
+        caller = frame.f_back
+        # Such a generator rests while its caller works inside the block.
+        is_context_manager = caller is not None and caller.f_code.co_name == "__aenter__"
+        if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR and not is_context_manager:
             yield frame
-        frame = frame.f_back
+        frame = caller
 
 
 def _task_inside(generators: list[FrameType]) -> asyncio.Task[Any] | None:

@@ -26,6 +26,21 @@ def check(name: str, callback: Callback | None, *, may_be_async: bool) -> None:
         raise TypeError(f"{name} is an `async def`, but this call needs a plain function")
 
 
+def check_parameters(name: str, callback: Callback | None, *arguments: str) -> None:
+    """Raises TypeError if the callback cannot take the arguments that have these names."""
+    if callback is None:
+        return
+    try:
+        # A decorator may supply further arguments.
+        signature = inspect.signature(callback, follow_wrapped=False)
+    except (TypeError, ValueError):
+        return  # Some built-in functions do not tell.
+    try:
+        signature.bind(*arguments)
+    except TypeError as error:
+        raise TypeError(f"it will be called as {name}({', '.join(arguments)}): {error}") from None
+
+
 def call(callback: Callback, *arguments: object) -> None:
     """Calls a plain function. `check` cannot see that a lambda returns a coroutine."""
     result = callback(*arguments)

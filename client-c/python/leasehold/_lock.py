@@ -54,6 +54,8 @@ class Notices(NamedTuple):
         """Raises TypeError if one of them could not run."""
         for name, callback in self._asdict().items():
             _callbacks.check(name, callback, may_be_async=may_be_async)
+            arguments = ("lock", "request") if name == "on_release_request" else ("lock",)
+            _callbacks.check_parameters(name, callback, *arguments)
 
 
 class Lock:

@@ -51,6 +51,44 @@ class Losses(unittest.IsolatedAsyncioTestCase):
                 async for item in items:
                     self.fail(item)
 
+    async def test_a_generator_stops_in_another_task_while_the_first_one_lives(self):
+        async def stream():
+            async with self.client.lock("stream"):
+                yield "first"
+                self.node.lose("stream")
+                await asyncio.sleep(PATIENCE)
+                yield "without the lock"
+
+        items = stream()
+        await items.__anext__()
+        with self.assertRaises(leasehold.LockLost):
+            await asyncio.shield(items.__anext__())
+
+    async def test_a_consumer_that_is_cancelled_outside_the_block_is_reported(self):
+        reports = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: reports.append(it["message"]))
+
+        async def stream():
+            async with self.client.lock("stream"):
+                yield
+
+        async def send():
+            async for _ in stream():
+                self.node.lose("stream")
+                await asyncio.sleep(PATIENCE)
+
+        async def work_inside():
+            async with contextlib.asynccontextmanager(stream)():
+                self.node.lose("stream")
+                await asyncio.sleep(PATIENCE)
+
+        with self.assertRaises(leasehold.LockLost):
+            await work_inside()
+        self.assertEqual(reports, [])
+        with self.assertRaises(asyncio.CancelledError):
+            await asyncio.ensure_future(send())
+        self.assertIn("'stream' is lost, and its generator rests", reports[0])
+
     async def test_work_that_cannot_be_found_is_reported(self):
         reports = asyncio.Queue()
         asyncio.get_running_loop().set_exception_handler(lambda _, it: reports.put_nowait(it))
@@ -79,7 +117,7 @@ class Losses(unittest.IsolatedAsyncioTestCase):
         def generator(_lock):
             yield
 
-        for callback in ("no function", generator):
+        for callback in ("no function", generator, lambda: None):
             self.assertRaisesRegex(TypeError, "on_risk", self.client.lock, "job", on_risk=callback)
         lock = self.client.lock("job", on_lost=never_runs)
         self.assertRaisesRegex(TypeError, "on_lost is an `async def`", lock.acquire)
