@@ -34,7 +34,7 @@ pub(super) struct Args {
     /// Also show the round trip and the packet loss of each link between nodes
     #[arg(long)]
     links: bool,
-    /// Wait up to --timeout until all nodes are healthy and reach each other
+    /// Wait up to --timeout until all nodes are healthy, reach each other, and grant locks
     #[arg(long)]
     wait_healthy: bool,
 }

@@ -83,8 +83,8 @@ pub(super) fn lost_majority(emptied: &[NodeId], reason: String) -> Problem {
 pub(super) fn quarantine(is_restored: bool) -> Problem {
     let why = "the cluster is in quarantine: it grants nothing while locks of an earlier cluster may be valid";
     let end = if is_restored {
-        ". If that had an access policy, apply it again now with `leaseholdd tenant apply`, or what was \
-         revoked since the backup works again: docs/operate/restore.md"
+        ". If that had an access policy, an operator must apply it again now with `leaseholdd tenant \
+         apply`, unless that is done, or what was revoked since the backup works again: docs/operate/restore.md"
     } else {
         ". If there was none, run `leasehold end-quarantine`. If there was one, restore its backup, or else \
          apply its access policy again now, because revoked credentials may work again: docs/operate/restore.md"

@@ -120,6 +120,9 @@ impl fmt::Display for Missing {
                 "too many nodes have lost their data for a majority (empty: {empty}; missing: {silent})"
             )?;
         }
+        if !self.silent.is_empty() {
+            write!(f, ". Start {silent}")?;
+        }
         write!(f, ". If no node or volume can come back, ")?;
         match self.remedy {
             Remedy::Bootstrap => write!(f, "run `leaseholdd bootstrap` on one empty node"),

@@ -97,7 +97,7 @@ fn slow_disks_that_may_return_need_the_command_that_every_tool_names() {
     until("the first step", || ask(&cluster, "status").contains("restart node 3 with an empty"));
     await_page(&cluster, 3, "/stopz", 503, "");
     cut_power(&mut cluster, &[3], &[3]);
-    let step = "waits for node 1. If no node or volume can come back, run `leaseholdd bootstrap`";
+    let step = "Start node 1. If no node or volume can come back, run `leaseholdd bootstrap`";
     for id in [2, 3] {
         await_page(&cluster, id, "/readyz", 503, step);
     }
