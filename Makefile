@@ -194,6 +194,9 @@ programs: ## Runs N=40 random programs over the client's core from seed FROM=0 o
 mutants: build ## Applies faulty patches, one at a time, or ONLY=a,b; a test must notice each.
 	target/debug/mutants $(if $(ONLY),--only $(ONLY))
 
+mutate: ## Lets cargo-mutants break validity, grants and expiry, or ONLY=client, state or deadlines; takes an hour.
+	bench/tools/mutate.sh $(ONLY)
+
 hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the tests do, from SEED=1.
 	HOSTILE_TIMES=$(TIMES) HOSTILE_SEED=$(or $(SEED),1) WAL_IMAGES_TIMES=$(TIMES) \
 		$(CARGO) test --locked --workspace --lib --test protocol --test state --test wal -- \

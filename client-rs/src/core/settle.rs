@@ -340,6 +340,24 @@ mod tests {
     }
 
     #[test]
+    fn a_grant_that_skips_versions_makes_the_earlier_ones_unknown() {
+        let mut versions = Versions::new();
+        versions.adopt(&grant(0, 1));
+        versions.adopt(&grant(1, 3));
+        assert_eq!(versions.judge(HoldSetVersion(3)), Judgement::Known);
+        assert_eq!(versions.judge(HoldSetVersion(2)), Judgement::Other);
+    }
+
+    #[test]
+    fn a_version_is_not_current_after_a_doubt() {
+        let mut versions = Versions::new();
+        versions.adopt(&grant(0, 1));
+        assert!(versions.is_current());
+        versions.unsettle();
+        assert!(!versions.is_current());
+    }
+
+    #[test]
     fn a_read_older_than_what_was_seen_does_not_settle() {
         let mut versions = Versions::new();
         assert_eq!(versions.judge(HoldSetVersion(5)), Judgement::Other);

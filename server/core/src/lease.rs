@@ -154,6 +154,13 @@ mod tests {
         assert_eq!(pad_ms(5_001), 6, "the share is rounded up");
     }
 
+    #[test]
+    fn a_stamp_of_the_past_leaves_the_remainder_of_the_ttl() {
+        let term = Term::begin(0);
+        let start = Start::Stamp(term.stamp_before(10 * SECOND_NS, 3_000));
+        assert_eq!(term.deadline_ns(start, 5_000), 12 * SECOND_NS);
+    }
+
     /// With both clocks off by 500 ppm in the worst direction, and a request that took no time.
     #[test]
     fn a_client_is_never_sure_when_the_server_may_end_the_lease() {

@@ -387,6 +387,22 @@ mod tests {
     }
 
     #[test]
+    fn stopping_the_renewals_keeps_the_deadline_and_the_kind_of_end() {
+        let mut table = LeaseTable::default();
+        begin(&mut table, 10_000);
+        let deadline = table.ends_at(LEASE, TTL_MS);
+        table.stop_renewals(LEASE);
+        assert_eq!(table.extend(LEASE, TTL_MS, at_ms(11_000)), Extended::Expiring);
+        assert_eq!((table.ends_at(LEASE, TTL_MS), table.closing_secret(LEASE)), (deadline, None));
+        let secret = Some(Secret([7; 16]));
+        table.shorten(LEASE, TTL_MS, 1_000, secret, at_ms(11_000));
+        table.stop_renewals(LEASE);
+        assert_eq!(table.closing_secret(LEASE), secret);
+        table.end();
+        assert!(!table.has_stamp(LEASE) && table.closing_secret(LEASE).is_none());
+    }
+
+    #[test]
     fn a_lease_is_shortened_on_time_by_a_machine_that_has_just_started() {
         let mut table = LeaseTable::default();
         begin(&mut table, 100);

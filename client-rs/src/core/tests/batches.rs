@@ -115,6 +115,16 @@ fn a_batch_that_ended_during_a_pause_is_not_renewed() {
 }
 
 #[test]
+fn every_renewed_lease_is_counted() {
+    let mut rig = Rig::new();
+    let holds = hold_many(&mut rig, 3);
+    // A renewal that somebody waits for takes another path.
+    rig.core.renew(rig.now, holds[0].1).expect("held");
+    let renewed: usize = renew_for_a_ttl(&mut rig).iter().map(Vec::len).sum();
+    assert_eq!(rig.core.renewals_total(), renewed as u64);
+}
+
+#[test]
 fn a_closed_session_leaves_its_batch() {
     let mut rig = Rig::new();
     let holds = hold_many(&mut rig, 3);

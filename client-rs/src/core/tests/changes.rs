@@ -273,6 +273,18 @@ fn a_release_waits_for_a_change_on_its_way_and_names_the_token_in_force() {
     rig.outcome(&release, Outcome::Released { token: Token(9), revision: Revision(1) });
 }
 
+#[test]
+fn a_release_waits_for_a_change_even_after_its_caller_has_given_up() {
+    let (mut rig, _, op, _) = reading();
+    rig.change(op, Intent::Mode(Mode::EXCLUSIVE));
+    rig.release(op, true);
+    while !rig.events.iter().any(|event| matches!(event, super::super::Event::Released { .. })) {
+        rig.advance(ms(100));
+        rig.renew_all(1);
+    }
+    assert!(!rig.has_sent(|command| matches!(command, Command::Release { .. })), "{:?}", rig.sent);
+}
+
 /// A cluster without room refuses changes for as long as nobody releases anything.
 #[test]
 fn a_release_does_not_wait_for_a_change_that_is_refused() {

@@ -3,7 +3,7 @@
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::request::Request;
 
-use super::super::{HoldChange, HoldState, LossCause, Options, RiskCause, Wait};
+use super::super::{Event, HoldChange, HoldState, LossCause, Options, RiskCause, Wait};
 use super::rig::*;
 
 #[test]
@@ -161,8 +161,43 @@ fn a_readers_clock_ahead_of_the_answer_wins() {
     // The core's own clock is a little behind that reader's.
     rig.renewed(&renew, 1);
     assert_eq!(rig.lost(op), [LossCause::Expired]);
-    let is_command = |request: &Request| matches!(request, Request::Command(_));
-    assert!(rig.find(is_command).is_none(), "another reader may still rely on the lease");
+    let ends_it = |request: &Request| matches!(request, Request::Command(_) | Request::Abandon(_));
+    assert!(rig.find(ends_it).is_none(), "another reader may still rely on the lease");
+}
+
+#[test]
+fn a_late_look_at_a_released_hold_costs_no_other_hold() {
+    let (mut rig, session, first, released) = Rig::with_hold();
+    let second = rig.acquire(session, "k2", Wait::Unlimited);
+    rig.grant_next(6, 1);
+    let held = rig.acquired(second).expect("granted");
+    rig.release(first, false);
+    rig.advance(TTL / 3);
+    released.cell.state(rig.now.after(TTL));
+    rig.renew_next(2);
+    assert_eq!(rig.state(&held), HoldState::Held);
+}
+
+/// The hold was valid when its work ended, whether or not the release arrived in time.
+#[test]
+fn a_release_that_finds_its_lease_dead_fails_only_if_it_should_still_be_valid() {
+    for (tenths_of_ttl, is_released) in [(1, false), (9, true)] {
+        let (mut rig, _, op, _) = Rig::with_hold();
+        rig.advance(TTL / 5);
+        rig.release(op, true);
+        for _ in 0..tenths_of_ttl {
+            rig.advance(TTL / 10);
+            rig.renew_all(1);
+        }
+        while let Some(copy) = rig.find(|request| matches!(request, Request::Command(_))) {
+            rig.refuse(&copy, ErrorCode::LEASE_DEAD);
+        }
+        let results = rig.events.iter().filter_map(|event| match event {
+            Event::Released { result, .. } => Some(result.is_ok()),
+            _ => None,
+        });
+        assert_eq!(results.collect::<Vec<_>>(), [is_released], "{tenths_of_ttl}");
+    }
 }
 
 #[test]

@@ -383,10 +383,10 @@ fn a_handover_with_absurd_numbers_or_a_mode_that_does_not_exist_does_no_harm() {
     let unknown = Passed { mode: Mode(u32::MAX), ..passed.clone() };
     let refused = rig.core.take_over(rig.now, unknown).expect_err("no such mode");
     assert_eq!(refused.code, ErrorCode::UNSUPPORTED_MODE);
-    let op = rig.core.take_over(rig.now, passed).expect("room");
+    let op = rig.core.take_over(rig.now, Passed { mode: Mode::SHARED, ..passed }).expect("room");
     rig.turn();
     rig.renew_next(1);
-    rig.acquired(op).expect("current");
+    assert_eq!(rig.acquired(op).expect("current").cell.mode(), Mode::SHARED);
     rig.release(op, true);
     let release = rig.take_release();
     assert!(matches!(release.command(), Command::ReleaseOwn { token: Token(u64::MAX), .. }));
