@@ -20,6 +20,7 @@ use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT};
 use super::acquire::Op;
 use super::cell::{LossCause, RiskCause, Work};
 use super::exchange::{Owner, Tag};
+use super::handover::NO_SESSION;
 use super::lease::Lease;
 use super::transport::Exchange;
 use super::{Core, Event, HoldChange, LeaseKey, OpId};
@@ -40,9 +41,11 @@ pub(super) enum LeaseEnd {
 }
 
 impl Op {
-    /// Whether the hold has a lock-delay, and its caller may have begun to work.
-    pub(super) const fn needs_delay(&self) -> bool {
-        self.cell.is_some() && self.options.delay_ms > 0
+    /// Whether the hold may have a lock-delay, and its caller may have begun to work.
+    pub(super) fn needs_delay(&self) -> bool {
+        // A handover does not tell the lock-delay. The cluster knows it.
+        let was_taken_over = self.session == NO_SESSION;
+        self.cell.is_some() && (self.options.delay_ms > 0 || was_taken_over)
     }
 
     /// Whether it must end like a lost hold.

@@ -196,8 +196,10 @@ fn an_upgrade_beside_others_fails_at_once() {
     let (mut rig, _, op, held) = reading();
     let call = rig.change(op, Intent::Mode(Mode::EXCLUSIVE));
     let sent = rig.take_change();
-    rig.refuse(&sent, ErrorCode::UPGRADE_CONFLICT);
-    assert_eq!(rig.changed(call).expect_err("others").code, ErrorCode::UPGRADE_CONFLICT);
+    let (code, token) = (ErrorCode::UPGRADE_CONFLICT, Token(7));
+    rig.outcome(&sent, Outcome::Refused { code, token, revision: Revision(1) });
+    let refusal = rig.changed(call).expect_err("others");
+    assert_eq!((refusal.code, refusal.token), (code, token));
     assert_eq!((held.cell.token(), held.cell.mode()), (Token(5), Mode::SHARED));
 }
 

@@ -75,6 +75,8 @@ pub(super) struct Judge {
     reported: BTreeSet<Token>,
     /// A hold that was entered again outlasts the end of one entry.
     pub(super) reentered: BTreeSet<Token>,
+    /// These belong to no session any more, and a cancelled take-over leaves them to expire.
+    pub(super) handed_over: BTreeSet<LeaseId>,
 }
 
 impl Judge {
@@ -90,6 +92,7 @@ impl Judge {
             delayed_until: BTreeMap::new(),
             reported: BTreeSet::new(),
             reentered: BTreeSet::new(),
+            handed_over: BTreeSet::new(),
         }
     }
 
@@ -190,6 +193,7 @@ pub(super) fn never_happened(counts: &BTreeMap<String, u64>) -> Vec<String> {
     let faults = [
         "cancel",
         "switch-over",
+        "handover",
         "forced release",
         "stuck session",
         "confirmed close",
@@ -427,6 +431,7 @@ impl Program {
             || may_be_lost_early
             || may_be_unheard_of
             || is_still_wanted
+            || self.judge.handed_over.contains(&lease)
             || is_own && is_forced
             || authority.is_shortened(lease)
     }

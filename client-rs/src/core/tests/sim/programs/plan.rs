@@ -42,10 +42,12 @@ pub(super) enum Feature {
     /// A node loses track of its waits, so all are sent again at once.
     Resyncs,
     Storms,
+    /// A task detaches a lock with a fixed TTL, and takes it over as another process would.
+    Handovers,
 }
 
 /// Each feature, with the percentage of programs that have it.
-const FEATURES: [(Feature, u64); 21] = [
+const FEATURES: [(Feature, u64); 22] = [
     (Feature::Readers, 50),
     (Feature::Permits, 50),
     (Feature::SeveralKeys, 70),
@@ -67,6 +69,7 @@ const FEATURES: [(Feature, u64); 21] = [
     (Feature::Shortages, 35),
     (Feature::Resyncs, 35),
     (Feature::Storms, 35),
+    (Feature::Handovers, 50),
 ];
 
 /// Each limit, the percentage of programs that lower it, and the sizes from which they choose.

@@ -120,11 +120,35 @@ impl Program {
         if self.tasks[index].is_idle() {
             return self.begin_work(index);
         }
+        if self.may_hand_over(index) && self.happens(Feature::Handovers, 50) {
+            return self.hand_over(index);
+        }
         self.end_work(index);
         let close_percent = self.plan.longest_work.as_millis() as u64 / 15;
         if self.tasks[index].role == Role::Worker && self.happens(Feature::Closes, close_percent) {
             self.shut_down(self.tasks[index].process);
         }
+    }
+
+    fn may_hand_over(&self, index: usize) -> bool {
+        let task = &self.tasks[index];
+        let is_detachable = |hold: &Hold| hold.wish.has_fixed_ttl() && hold.is_valid(self.sim.now);
+        task.request.is_none() && task.holds.last().is_some_and(is_detachable)
+    }
+
+    /// Replaces the task's last hold by a request to take it over. The task works on when that succeeds.
+    fn hand_over(&mut self, index: usize) {
+        let task = &mut self.tasks[index];
+        let (process, old) = (task.process, task.holds.pop().expect("it may be handed over"));
+        let (lease, new) = self.call(process, |core, now| {
+            let passed = core.hand_over(now, old.op).expect("it is valid");
+            (passed.lease, core.take_over(now, passed).expect("there is room"))
+        });
+        self.judge.handed_over.insert(lease);
+        self.judge.count("handover");
+        self.judge.trace(format_args!("task {index} hands {:?} over to {new:?}", old.op));
+        self.judge.demand(!old.is_valid(self.sim.now), Rule::Exclusion, format_args!("{new:?}"));
+        (self.tasks[index].request, self.tasks[index].due) = (Some(new), BootTime::NEVER);
     }
 
     fn begin_work(&mut self, index: usize) {
