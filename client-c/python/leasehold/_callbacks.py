@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import threading
+import types
 from collections.abc import Callable
 
 Callback = Callable[..., object]
@@ -20,10 +22,20 @@ def check(name: str, callback: Callback | None, *, may_be_async: bool) -> None:
         return
     if not callable(callback):
         raise TypeError(f"{name} must be a function, not {type(callback).__name__}")
-    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+    flags = _code_flags(callback)
+    if flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
         raise TypeError(f"{name} is a generator function, so its body would never run")
-    if inspect.iscoroutinefunction(callback) and not may_be_async:
+    if flags & inspect.CO_COROUTINE and not may_be_async:
         raise TypeError(f"{name} is an `async def`, but this call needs a plain function")
+
+
+def _code_flags(callback: object) -> int:
+    """Returns 0 unless it is a function. The tests of `inspect` take a mock for the function in its spec."""
+    if type(callback) is types.MethodType:
+        return _code_flags(callback.__func__)
+    if type(callback) is functools.partial:
+        return _code_flags(callback.func)
+    return callback.__code__.co_flags if type(callback) is types.FunctionType else 0
 
 
 def check_parameters(name: str, callback: Callback | None, *arguments: str) -> None:

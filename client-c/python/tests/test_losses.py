@@ -7,6 +7,7 @@ import os
 import queue
 import threading
 import unittest
+from unittest import mock
 
 import leasehold
 from cluster import PATIENCE, connect, enter, eventually, is_held
@@ -112,6 +113,18 @@ class Losses(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await asyncio.wait_for(calls.get(), PATIENCE), "wanted")
         self.node.lose("job")
         self.assertEqual(await asyncio.wait_for(calls.get(), PATIENCE), "lost")
+
+    async def test_a_mock_of_a_function_is_a_callback(self):
+        class Service:
+            def on_lost(self, _lock):
+                pass
+
+        function = Service().on_lost
+        autospec = mock.create_autospec(Service, instance=True).on_lost
+        for callback in (mock.Mock(spec=function), mock.MagicMock(spec=lambda _lock: None), autospec):
+            self.client.lock("job", on_lost=callback).acquire()
+            self.node.lose("job")
+            eventually("it is called", lambda it=callback: it.called)
 
     async def test_a_callback_that_cannot_run_is_refused(self):
         def generator(_lock):

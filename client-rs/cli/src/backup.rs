@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::exit::{CliError, FAILED};
 use super::options::Options;
 use super::say;
-use super::signals::{Signals, ended_by};
+use super::signals::{Signals, die_of, ended_by};
 use super::times::{utc, wall_ms};
 
 #[derive(clap::Args, Debug)]
@@ -88,9 +88,12 @@ impl Stop {
         self.caught = Some(self.signals.next().await);
     }
 
-    /// Returns the signal's exit code, or else goes on.
+    /// Dies of the signal if one has come, or else goes on.
     fn or(self, go_on: impl FnOnce() -> Result<ExitCode, CliError>) -> Result<ExitCode, CliError> {
-        self.caught.map_or_else(go_on, |signal| Ok(ended_by(signal)))
+        let Some(signal) = self.caught else { return go_on() };
+        leasehold_log::flush();
+        die_of(signal);
+        Ok(ended_by(signal))
     }
 }
 

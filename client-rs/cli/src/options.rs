@@ -95,8 +95,9 @@ impl TlsOptions {
 
 impl Options {
     pub(super) fn config(&self) -> Result<Config, CliError> {
-        let mut config = Config::new(&self.endpoints)?.call_timeout(self.timeout());
-        config = self.tls.apply(config.label(self.label()));
+        let label = label();
+        let mut config = Config::new(&self.endpoints)?.call_timeout(self.timeout()).label(label);
+        config = self.tls.apply(config);
         if let Some(cluster) = &self.cluster {
             config = config.cluster(cluster);
         }
@@ -111,18 +112,9 @@ impl Options {
 
     /// The same options for one node alone.
     pub(super) fn for_node(&self, addr: &str) -> Self {
-        Self { endpoints: format!("{addr}?{}", self.settings()), ..self.clone() }
-    }
-
-    /// The list of endpoints may end in settings, as in `HOST:PORT?ca=FILE`.
-    fn settings(&self) -> &str {
-        self.endpoints.split_once('?').map_or("", |(_, settings)| settings)
-    }
-
-    /// Returns the label for a verb without `--label`.
-    pub(super) fn label(&self) -> String {
-        let set = self.settings().rsplit('&').find_map(|setting| setting.strip_prefix("label="));
-        set.map_or_else(label, str::to_owned)
+        // The list of endpoints may end in settings, as in `HOST:PORT?ca=FILE`.
+        let settings = self.endpoints.split_once('?').map_or("", |(_, settings)| settings);
+        Self { endpoints: format!("{addr}?{settings}"), ..self.clone() }
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -135,7 +127,7 @@ impl Options {
 }
 
 /// What listings show: `USER@HOST:PROCESS-ID`.
-fn label() -> String {
+pub(super) fn label() -> String {
     let name = rustix::system::uname();
     let host: String = name.nodename().to_string_lossy().chars().take(60).collect();
     format!("{}@{host}:{}", user(), std::process::id())

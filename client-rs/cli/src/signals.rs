@@ -135,9 +135,13 @@ pub(super) fn ended_by(signal: Signal) -> ExitCode {
 /// same code for both, but it goes on with its script after a program that merely exits.
 pub(super) fn die_if_interrupted(code: ExitCode) {
     if code == ended_by(Signal::INT) && CALLER_INTERRUPTED.load(Ordering::Relaxed) {
-        // SAFETY: SIG_DFL installs no handler.
-        unsafe { libc::signal(libc::SIGINT, libc::SIG_DFL) };
-        // The first process of a container survives this, and exits with the code.
-        let _ = kill_process(getpid(), Signal::INT);
+        die_of(Signal::INT);
     }
+}
+
+/// Lets a signal that was caught end the process after all. The first process of a container survives this.
+pub(super) fn die_of(signal: Signal) {
+    // SAFETY: SIG_DFL installs no handler.
+    unsafe { libc::signal(signal.as_raw(), libc::SIG_DFL) };
+    let _ = kill_process(getpid(), signal);
 }

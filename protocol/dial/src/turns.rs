@@ -11,11 +11,12 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::runtime::{Handle, Id};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
+use tokio::time::Instant;
 
 /// What a step computes for, roughly.
 const STEP: Duration = Duration::from_millis(1);

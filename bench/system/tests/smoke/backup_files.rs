@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
@@ -53,7 +54,7 @@ fn an_interrupted_backup_leaves_no_draft() {
     let mut backup = Process::spawn(command).expect("it starts");
     until("it has a draft", || !files(dir.path()).is_empty());
     backup.signal(Signal::TERM).expect("it runs");
-    assert_eq!(backup.wait(PATIENCE).expect("it ends").code(), Some(143));
+    assert_eq!(backup.wait(PATIENCE).expect("it ends").signal(), Some(libc::SIGTERM));
     assert!(files(dir.path()).is_empty());
 }
 

@@ -54,7 +54,7 @@ pub(super) use self::runner::run_partition;
 pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
 pub(super) use self::witness::Witness;
 use super::exit::{CliError, LOST, NOT_ACQUIRED};
-use super::options::{Options, time, ttl};
+use super::options::{Options, label, time, ttl};
 use super::request_events::RequestEvents;
 use super::waiting::{Place, Waiting};
 
@@ -173,8 +173,8 @@ fn limit(text: &str) -> Result<Duration, String> {
 }
 
 impl Term {
-    pub(super) fn label(&self, options: &Options) -> String {
-        self.label.clone().unwrap_or_else(|| options.label())
+    pub(super) fn label(&self) -> String {
+        self.label.clone().unwrap_or_else(label)
     }
 
     pub(super) const fn ttl(&self) -> Duration {
@@ -415,7 +415,7 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
     let order = Order {
         // A lock needs no operator's rights.
         options: Options { secret_file: None, ..options.clone() },
-        label: job.term.label(options),
+        label: job.term.label(),
         key: job.key,
         also: job.also,
         each: job.each,

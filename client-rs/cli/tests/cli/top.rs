@@ -1,6 +1,7 @@
 //! The busiest keys, which need not have waiters, and the busiest clients.
 
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::pipe::Pipe;
 use serde_json::{Value, json};
 
 use crate::real::Real;
@@ -70,17 +71,20 @@ fn slow_top_names_readers_pollers_and_loops_of_short_processes() {
     let mut holder = real.pipe(&["pipe", "--ttl", "10m"]);
     holder.done(json!({ "op": "acquire", "key": "k" }));
 
-    let labelled = |label: &str| {
-        let endpoints = format!("{}?label={label}", real.0.endpoint(1));
-        real.pipe(&["pipe", "--endpoints", &endpoints])
+    let pipe_of = |user: &str| {
+        let mut command = real.command(&["pipe"]);
+        command.env("USER", user);
+        Pipe::spawn(command)
     };
-    let (mut reader, mut poller) = (labelled("reader\u{1b}[2J"), labelled("poller"));
+    let is_of = |client: &Value, user: &str| {
+        client["label"].as_str().is_some_and(|label| label.starts_with(&format!("{user}@")))
+    };
+    let (mut reader, mut poller) = (pipe_of("reader"), pipe_of("poller"));
     let read = || drop(reader.done(json!({ "op": "get", "key": "k" })));
-    until_busiest(&real, read, |top| top["label"] == "reader\u{1b}[2J" && mostly(top, "reads"));
-    assert!(!text(&real.run(&["top", "--by", "client"]).stdout).contains('\u{1b}'));
+    until_busiest(&real, read, |top| is_of(top, "reader") && mostly(top, "reads"));
 
     let poll = || drop(poller.ask(json!({ "op": "acquire", "key": "k", "wait_ms": 0 })));
-    until_busiest(&real, poll, |top| top["label"] == "poller" && mostly(top, "refused"));
+    until_busiest(&real, poll, |top| is_of(top, "poller") && mostly(top, "refused"));
 
     let script = || drop(real.run(&["lock", "free", "--", "true"]));
     let is_script = |top: &Value| top["label"].as_str().is_some_and(|label| label.ends_with(":*"));
