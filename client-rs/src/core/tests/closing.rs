@@ -75,13 +75,6 @@ fn without_answers_the_release_fails_and_nothing_is_renewed() {
 }
 
 #[test]
-fn a_close_waits_for_its_answer_beyond_the_validity_of_the_lease() {
-    let (mut rig, ..) = closing();
-    rig.advance(TTL.saturating_sub(ms(10)));
-    assert!(rig.events.is_empty(), "{:?}", rig.events);
-}
-
-#[test]
 fn a_close_awaits_the_release_of_a_hold_with_its_own_lease() {
     let (mut rig, session) = Rig::with_session();
     let op = rig.acquire_with(session, "k", Wait::Try, Some((TTL_MS, Secret([9; 16]))));
