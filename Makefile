@@ -281,7 +281,7 @@ optimised-bench:
 costs: optimised-bench ## Counts system calls, allocations and bytes per operation, and fails on a coarse fault.
 	target/optimised/bench costs
 
-instructions: release bench-c ## Counts instructions per operation, and leaves the profiles in target/callgrind; needs Valgrind.
+instructions: release bench-c ## Counts instructions per operation into target/callgrind, and fails above the record; needs Valgrind.
 	target/release/bench costs --instructions target/callgrind $(ARGS)
 
 ### Release

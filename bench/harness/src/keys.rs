@@ -78,6 +78,12 @@ impl Keys {
         ]
     }
 
+    /// The same settings as `apply`, for the end of an address.
+    pub fn address_settings(&self) -> String {
+        let [ca, cert, key] = self.variables().map(|(_, path)| path.display().to_string());
+        format!("?ca={ca}&cert={cert}&cert-key={key}")
+    }
+
     /// The settings of a client of the library.
     pub fn apply(&self, config: leasehold::Config) -> leasehold::Config {
         let [(_, ca), (_, cert), (_, key)] = self.variables();

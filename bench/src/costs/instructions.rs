@@ -4,8 +4,9 @@
 //! Callgrind slows a program down so much that its batches could change, and with them the work for each
 //! operation. So the table shows the size of the batches, with and without Callgrind.
 
+pub mod record;
+
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,104 +15,156 @@ use serde::Serialize;
 
 use super::{PUBLISHED_AFTER, callgrind};
 use crate::compare::Case;
-use crate::load::tasks::Keys;
-use crate::load::{Client, Mode, Plan, Target, c};
+use crate::load::tasks::{Keys, Threads};
+use crate::load::{Client, Mode, Plan, Target, c, library};
 use crate::page::{Table, number};
 
-/// The loads.
-const CASES: [Case; 2] = [Case::Alone, Case::FewConnections];
 /// Length of a run, in milliseconds.
 const RUN_MS: u64 = 3_000;
 
-/// The figures of one load.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub struct Instructions {
-    case: Case,
+/// A load whose instructions are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Load {
+    /// One request in flight, so each has a log entry of its own.
+    Alone,
+    /// The same with TLS on all connections, and with permissions.
+    Tls,
+    /// 256 requests in flight on 8 connections.
+    Pipelined,
+    /// One request in flight on each of 256 connections.
+    Connections,
+}
+
+impl Load {
+    /// All loads, in the order of the table.
+    pub const ALL: [Self; 4] = [Self::Alone, Self::Tls, Self::Pipelined, Self::Connections];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Tls => "1 in flight, TLS",
+            _ => self.case().name(),
+        }
+    }
+
+    const fn case(self) -> Case {
+        match self {
+            Self::Alone | Self::Tls => Case::Alone,
+            Self::Pipelined => Case::FewConnections,
+            Self::Connections => Case::ManyConnections,
+        }
+    }
+
+    const fn plan(self) -> Plan {
+        Plan { warm_up_ms: 0, ..self.case().plan(RUN_MS) }
+    }
+
+    /// Valgrind cannot follow `io_uring`. The timings are as much longer as the nodes are slower, so that
+    /// heartbeats keep their share and nobody stands for election.
+    fn spec(self) -> io::Result<Spec> {
+        let spec = Spec::with_default_timings()
+            .flag("io", "epoll")
+            .flag("auto-transfer", false)
+            .flag("heartbeat-ms", 500)
+            .flag("election-min-ms", 1_500)
+            .flag("election-max-ms", 2_500);
+        if self == Self::Tls { spec.secure() } else { Ok(spec) }
+    }
+
+    /// Sends a plan to the nodes. A bare connection cannot encrypt.
+    fn send(self, target: &Target, plan: Plan) -> io::Result<()> {
+        let client = if self == Self::Tls { Client::OneThread } else { Client::Bare };
+        match target.run(client, plan, Keys::Distinct)?.errors.first_key_value() {
+            Some((name, count)) => {
+                Err(io::Error::other(format!("{count} operations failed: {name}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn profile(self, dir: &Path, program: &str) -> PathBuf {
+        dir.join(format!("{program}-{self:?}.out").to_lowercase())
+    }
+}
+
+/// The instructions of each program for one operation.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+struct Counts {
     leader: f64,
     follower: f64,
     rust: f64,
     c: f64,
+}
+
+impl Counts {
+    const PROGRAMS: [&str; 4] =
+        ["leader", "follower", "Rust client on one thread", "C client with an event loop"];
+
+    /// Returns the counts in the order of `PROGRAMS`.
+    const fn by_program(self) -> [f64; 4] {
+        [self.leader, self.follower, self.rust, self.c]
+    }
+}
+
+/// The figures of one load.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Instructions {
+    load: Load,
+    #[serde(flatten)]
+    counts: Counts,
     /// Commands in a log entry while the nodes run under Callgrind.
     counted_batch: f64,
     /// The same while they do not.
     usual_batch: f64,
 }
 
-/// Counts all loads, and leaves the profiles in `dir`.
-pub fn count(dir: &Path) -> io::Result<Vec<Instructions>> {
+/// Counts a load, and leaves the profiles in `dir`.
+pub fn count(load: Load, dir: &Path) -> io::Result<Instructions> {
     callgrind::require()?;
+    leasehold_harness::process::raise_open_files()?;
     std::fs::create_dir_all(dir)?;
-    let nodes = CountedNodes::start(dir)?;
-    let counted: Vec<_> = CASES.iter().map(|case| nodes.count(*case)).collect::<Result<_, _>>()?;
-    drop(nodes);
+    let ([leader, follower], counted_batch) = CountedNodes::start(load, dir)?.count()?;
 
-    let cluster = Cluster::start(spec())?;
+    let spec = load.spec()?;
+    let settings = spec.keys.as_ref().map(leasehold_harness::keys::Keys::address_settings);
+    let cluster = Cluster::start(spec)?;
     let target = Target::of(&cluster)?;
-    let count = |(case, ([leader, follower], counted_batch)): (Case, ([f64; 2], f64))| {
-        let ((), commands, entries) = proposed(&cluster, || load(&target, plan(case)))?;
-        let usual_batch = commands / entries;
-        let rust = count_client(case, &profile(dir, "rust", case), |plan| {
-            let mut command = Command::new(std::env::current_exe()?);
-            command.arg("send").arg(target.leader.to_string()).arg(serde_json::to_string(&plan)?);
-            Ok((command, |output| output.trim().parse().unwrap_or(0)))
-        })?;
-        let c = count_client(case, &profile(dir, "c", case), |plan| {
-            let command = c::command(&target, plan, Keys::Distinct, "events")?;
-            // After the time of its start, it prints a line for each operation.
-            Ok((command, |output| output.lines().skip(1).count() as u64))
-        })?;
-        Ok(Instructions { case, leader, follower, rust, c, counted_batch, usual_batch })
-    };
-    CASES.into_iter().zip(counted).map(count).collect()
+    let address = format!("{}{}", target.leader, settings.unwrap_or_default());
+    let ((), commands, entries) = proposed(&cluster, || load.send(&target, load.plan()))?;
+    let rust = count_client(load, &load.profile(dir, "rust"), |plan| {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg("send").arg(&address).arg(serde_json::to_string(&plan)?);
+        Ok((command, |output| output.trim().parse().unwrap_or(0)))
+    })?;
+    let c = count_client(load, &load.profile(dir, "c"), |plan| {
+        let command = c::command(&address, plan, Keys::Distinct, "events")?;
+        // After the time of its start, it prints a line for each operation.
+        Ok((command, |output| output.lines().skip(1).count() as u64))
+    })?;
+    let counts = Counts { leader, follower, rust, c };
+    Ok(Instructions { load, counts, counted_batch, usual_batch: commands / entries })
 }
 
 /// Runs a plan through the Rust library on one thread, and prints the number of operations.
-pub fn send(leader: SocketAddr, plan: &str) -> io::Result<()> {
-    let config = leasehold::Config::new(&leader.to_string()).map_err(io::Error::other)?;
-    let target = Target { leader, config, nodes: Vec::new() };
-    let outcome = target.run(Client::OneThread, serde_json::from_str(plan)?, Keys::Distinct)?;
-    println!("{}", outcome.operations);
+pub fn send(address: &str, plan: &str) -> io::Result<()> {
+    let config = leasehold::Config::new(address).map_err(io::Error::other)?;
+    let plan = serde_json::from_str(plan)?;
+    println!("{}", library::run(&config, &[], plan, Keys::Distinct, Threads::One)?.operations);
     Ok(())
 }
 
 /// Returns a table with a column for each load.
-pub fn table(loads: &[Instructions]) -> Table {
-    let headings = loads.iter().map(|load| load.case.name());
+pub fn table(results: &[Instructions]) -> Table {
+    let headings = results.iter().map(|result| result.load.name());
     let mut table = Table::new(["instructions per operation"].into_iter().chain(headings));
-    let mut row = |name, figure: fn(&Instructions) -> f64| {
-        table.row(name, loads.iter().map(figure).map(number));
-    };
-    row("leader", |it| it.leader);
-    row("follower", |it| it.follower);
-    row("Rust client on one thread", |it| it.rust);
-    row("C client with an event loop", |it| it.c);
-    row("commands per log entry, under Callgrind", |it| it.counted_batch);
-    row("commands per log entry, without it", |it| it.usual_batch);
-    table
-}
-
-/// Valgrind cannot follow `io_uring`. The timings are as much longer as the nodes are slower, so that
-/// heartbeats keep their share and nobody stands for election.
-fn spec() -> Spec {
-    let spec = Spec::with_default_timings().flag("io", "epoll").flag("auto-transfer", false);
-    spec.flag("heartbeat-ms", 500).flag("election-min-ms", 1_500).flag("election-max-ms", 2_500)
-}
-
-fn plan(case: Case) -> Plan {
-    Plan { warm_up_ms: 0, ..case.plan(RUN_MS) }
-}
-
-fn profile(dir: &Path, name: &str, case: Case) -> PathBuf {
-    let load = if case == Case::Alone { "alone" } else { "loaded" };
-    dir.join(format!("{name}-{load}.out"))
-}
-
-/// Runs a plan on bare connections.
-fn load(target: &Target, plan: Plan) -> io::Result<()> {
-    match target.run(Client::Bare, plan, Keys::Distinct)?.errors.first_key_value() {
-        Some((name, count)) => Err(io::Error::other(format!("{count} operations failed: {name}"))),
-        None => Ok(()),
+    for (index, program) in Counts::PROGRAMS.into_iter().enumerate() {
+        table.row(program, results.iter().map(|result| number(result.counts.by_program()[index])));
     }
+    let counted = results.iter().map(|result| number(result.counted_batch));
+    table.row("commands per log entry, under Callgrind", counted);
+    let usual = results.iter().map(|result| number(result.usual_batch));
+    table.row("commands per log entry, without it", usual);
+    table
 }
 
 /// Returns the result of `run`, and the commands and log entries that were proposed meanwhile.
@@ -134,12 +187,12 @@ type Sender = (Command, fn(&str) -> u64);
 
 /// Counts a long and a short run. Their difference leaves out the program's start and end.
 fn count_client(
-    case: Case,
+    load: Load,
     profile: &Path,
     sender: impl Fn(Plan) -> io::Result<Sender>,
 ) -> io::Result<f64> {
     let run = |run_ms| {
-        let (command, operations) = sender(Plan { run_ms, ..plan(case) })?;
+        let (command, operations) = sender(Plan { run_ms, ..load.plan() })?;
         let output = callgrind::wrap(&command, profile).output()?;
         if !output.status.success() {
             return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
@@ -153,44 +206,48 @@ fn count_client(
 
 /// A cluster whose nodes run under Callgrind.
 struct CountedNodes {
+    load: Load,
     cluster: Cluster,
     target: Target,
     dir: PathBuf,
 }
 
 impl CountedNodes {
-    fn start(dir: &Path) -> io::Result<Self> {
-        let mut cluster = Cluster::prepare(spec())?;
+    fn start(load: Load, dir: &Path) -> io::Result<Self> {
+        let mut cluster = Cluster::prepare(load.spec()?)?;
         for id in cluster.ids() {
             cluster.spawn_as(id, callgrind::wrap(&cluster.command(id)?, &dir.join("node.%p")))?;
         }
         cluster.wait_ready(2 * PATIENCE)?;
-        Ok(Self { target: Target::of(&cluster)?, cluster, dir: dir.to_owned() })
+        Ok(Self { load, target: Target::of(&cluster)?, cluster, dir: dir.to_owned() })
+    }
+
+    /// Returns the instructions of the leader and of a follower since the last call.
+    fn take(&self) -> io::Result<[u64; 2]> {
+        let take = |pid: u32, program| {
+            let running = self.dir.join(format!("node.{pid}"));
+            callgrind::take(pid, &running, &self.load.profile(&self.dir, program))
+        };
+        Ok([take(self.target.nodes[0], "leader")?, take(self.target.nodes[1], "follower")?])
     }
 
     /// Returns the instructions of the leader and of a follower, and the commands in an entry.
-    fn count(&self, case: Case) -> io::Result<([f64; 2], f64)> {
-        let take = || {
-            let take = |(pid, name): (&u32, _)| {
-                let running = self.dir.join(format!("node.{pid}"));
-                callgrind::take(*pid, &running, &profile(&self.dir, name, case))
-            };
-            let nodes = self.target.nodes.iter().zip(["leader", "follower"]);
-            nodes.map(take).collect::<io::Result<Vec<_>>>()
-        };
+    fn count(&self) -> io::Result<([f64; 2], f64)> {
         let count = |plan| {
             proposed(&self.cluster, || {
-                take()?;
-                load(&self.target, plan)?;
-                take()
+                self.take()?;
+                self.load.send(&self.target, plan)?;
+                self.take()
             })
         };
+        let plan = self.load.plan();
         // Callgrind translates code when it first runs.
-        load(&self.target, Plan { run_ms: RUN_MS / 3, ..plan(case) })?;
-        let (idle, idle_commands, _) =
-            count(Plan { mode: Mode::Closed { in_flight: 0 }, ..plan(case) })?;
-        let (loaded, commands, entries) = count(plan(case))?;
-        let each = |node: usize| (loaded[node] - idle[node]) as f64 / (commands - idle_commands);
-        Ok(([each(0), each(1)], commands / entries))
+        self.load.send(&self.target, Plan { run_ms: RUN_MS / 3, ..plan })?;
+        let (idle, idle_commands, idle_entries) =
+            count(Plan { mode: Mode::Closed { in_flight: 0 }, ..plan })?;
+        let (loaded, commands, entries) = count(plan)?;
+        let commands = commands - idle_commands;
+        let each = |node: usize| (loaded[node] - idle[node]) as f64 / commands;
+        Ok(([each(0), each(1)], commands / (entries - idle_entries)))
     }
 }

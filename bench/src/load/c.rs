@@ -12,13 +12,13 @@ use super::{Mode, Outcome, Plan, Record, Target};
 use crate::usage::Used;
 
 /// Returns the command that runs a plan in the style `threads` or `events`.
-pub(crate) fn command(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Command> {
+pub(crate) fn command(address: &str, plan: Plan, keys: Keys, style: &str) -> io::Result<Command> {
     let Mode::Closed { in_flight } = plan.mode else {
         return Err(io::Error::other("the C program runs closed loops only"));
     };
     let keys = if keys == Keys::One { 0 } else { plan.keys.max(in_flight) };
     let mut command = Command::new(tool("bench-c")?);
-    command.arg(target.leader.to_string()).stdin(Stdio::null()).stdout(Stdio::piped());
+    command.arg(address).stdin(Stdio::null()).stdout(Stdio::piped());
     command.args([plan.connections, in_flight, keys].map(|count| count.to_string()));
     command.args([plan.ttl_ms.into(), plan.warm_up_ms, plan.run_ms].map(|ms: u64| ms.to_string()));
     command.arg(style);
@@ -26,7 +26,7 @@ pub(crate) fn command(target: &Target, plan: Plan, keys: Keys, style: &str) -> i
 }
 
 pub(super) fn run(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Outcome> {
-    let mut program = Process::spawn(command(target, plan, keys, style)?)?;
+    let mut program = Process::spawn(command(&target.leader.to_string(), plan, keys, style)?)?;
     let output = BufReader::new(program.child().stdout.take().expect("it is piped"));
     let mut numbers = output.lines().map(|line| line?.parse::<u64>().map_err(io::Error::other));
 

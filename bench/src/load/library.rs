@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use leasehold::{Client, Guard, Session};
+use leasehold::{Client, Config, Guard, Session};
 
 use super::tasks::{self, Keys, Locker, Threads};
-use super::{Outcome, Plan, Target};
+use super::{Outcome, Plan};
 
 /// A client and one of its sessions.
 #[derive(Clone)]
@@ -43,16 +43,17 @@ impl Locker for Owner {
     }
 }
 
-/// Runs a plan through the library.
-pub(super) fn run(
-    target: &Target,
+/// Runs a plan through the library, and measures what the processes `nodes` use.
+pub(crate) fn run(
+    config: &Config,
+    nodes: &[u32],
     plan: Plan,
     keys: Keys,
     threads: Threads,
 ) -> io::Result<Outcome> {
     let ttl = Duration::from_millis(u64::from(plan.ttl_ms));
-    tasks::run(plan, keys, threads, &target.nodes, async || {
-        let config = target.config.clone().label("bench");
+    tasks::run(plan, keys, threads, nodes, async || {
+        let config = config.clone().label("bench");
         let client = Client::with_config(config).await.map_err(|error| error.to_string())?;
         Owner::new(client, ttl)
     })

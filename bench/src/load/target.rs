@@ -50,8 +50,12 @@ impl Target {
     /// Runs a plan.
     pub fn run(&self, client: Client, plan: Plan, keys: Keys) -> io::Result<Outcome> {
         match (client, keys) {
-            (Client::Library, _) => library::run(self, plan, keys, Threads::PerCore),
-            (Client::OneThread, _) => library::run(self, plan, keys, Threads::One),
+            (Client::Library, _) => {
+                library::run(&self.config, &self.nodes, plan, keys, Threads::PerCore)
+            }
+            (Client::OneThread, _) => {
+                library::run(&self.config, &self.nodes, plan, keys, Threads::One)
+            }
             (Client::C, _) => c::run(self, plan, keys, "threads"),
             (Client::CEvents, _) => c::run(self, plan, keys, "events"),
             (Client::Bare, Keys::Distinct) => run_bare(self.leader, plan, &self.nodes),

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use leasehold_bench::compare::{self, Options, System};
+use leasehold_bench::costs::instructions::{self, Load};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
 use leasehold_bench::{growth, neighbours, scorecard, storage};
@@ -150,5 +151,23 @@ pub(crate) fn check_costs(report: &mut Report) -> io::Result<()> {
         goal(report, false, text);
     }
     (report.costs, report.idle) = (vec![one, many], Some(idle));
+    Ok(())
+}
+
+pub(crate) fn check_instructions(dir: &Path, report: &mut Report) -> io::Result<()> {
+    const ATTEMPTS: usize = 3;
+    for load in Load::ALL {
+        let mut result = instructions::count(load, dir)?;
+        for _ in 1..ATTEMPTS {
+            if !result.regressions().is_empty() {
+                result.keep_lower(&instructions::count(load, dir)?);
+            }
+        }
+        for regression in result.regressions() {
+            goal(report, false, &regression);
+        }
+        report.instructions.push(result);
+    }
+    show(report, &instructions::table(&report.instructions));
     Ok(())
 }

@@ -201,7 +201,7 @@ enum Command {
     },
     /// Be the Rust client whose instructions `costs` counts.
     #[command(hide = true)]
-    Send { addr: SocketAddr, plan: String },
+    Send { address: String, plan: String },
     /// Run a mix of loads on which instrumented nodes record their profile (`make shipped`).
     Train,
     /// Draw the charts again from saved results.
@@ -411,12 +411,8 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             Ok(())
         }
         Command::Costs { instructions: None } => compare::check_costs(report),
-        Command::Costs { instructions: Some(ref dir) } => {
-            report.instructions = instructions::count(dir)?;
-            show(report, &instructions::table(&report.instructions));
-            Ok(())
-        }
-        Command::Send { addr, ref plan } => instructions::send(addr, plan),
+        Command::Costs { instructions: Some(ref dir) } => compare::check_instructions(dir, report),
+        Command::Send { ref address, ref plan } => instructions::send(address, plan),
         Command::ProbeNode(ref options) => probe::node::run(options),
         Command::Check { ref file } => check_history(file, report),
     }
