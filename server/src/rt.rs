@@ -14,6 +14,7 @@ pub(crate) mod page;
 pub(crate) mod polling;
 mod ring;
 pub mod runtime;
+mod select;
 mod timers;
 mod wakers;
 

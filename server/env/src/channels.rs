@@ -1,7 +1,7 @@
 //! Channels between tasks of one core.
 //!
-//! They exist because runs of the simulator must be repeatable: tasks are woken in the order in
-//! which they began to wait, and nothing here depends on a clock, a thread or a random number. No
+//! They exist because runs of the simulator must be repeatable: tasks are woken in a
+//! fixed order, and nothing here depends on a clock, a thread or a random number. No
 //! value crosses threads, so there are no locks and no atomics. A waker is never called while a
 //! cell is borrowed, because woken code may call back at once.
 //!

@@ -67,7 +67,12 @@ pub(super) struct Ring(Rc<RefCell<Queues>>);
 impl Ring {
     /// Creates a ring that submits up to `entries` operations in one system call.
     pub(super) fn new(entries: u32) -> io::Result<Self> {
-        let uring = IoUring::builder().setup_cqsize(4 * entries).build(entries)?;
+        let mut builder = IoUring::builder();
+        builder.setup_cqsize(4 * entries);
+        // Otherwise each message for a busy core interrupts it, although it would read the message
+        // only at its next turn. Kernels before 5.19 refuse these flags.
+        let cooperative = builder.clone().setup_coop_taskrun().setup_taskrun_flag().build(entries);
+        let uring = cooperative.or_else(|_| builder.build(entries))?;
         let queues = Queues { uring, slots: Slab::new(), backlog: VecDeque::new(), serial: 0 };
         Ok(Self(Rc::new(RefCell::new(queues))))
     }
@@ -115,7 +120,8 @@ impl Queues {
                 }
                 self.backlog.pop_front();
             }
-            let has_work = !submissions.is_empty() || submissions.cq_overflow();
+            let has_unposted_completions = submissions.taskrun() || submissions.cq_overflow();
+            let has_work = !submissions.is_empty() || has_unposted_completions;
             drop(submissions);
             if has_work || !timeout.is_zero() {
                 self.enter(std::mem::take(&mut timeout))?;

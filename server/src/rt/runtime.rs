@@ -15,12 +15,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Select4};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 use super::clock::{OsInstant, time_left};
 use super::driver::{self, UringCore};
+use super::select::FirstOfFour;
 pub use super::timers::Sleep;
 use super::{executor, timers};
 use crate::env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex, OneshotReceiver, oneshot};
@@ -132,6 +133,15 @@ impl AsyncRuntime for OsRt {
 
     fn timeout_at<R, F: Future<Output = R>>(deadline: OsInstant, future: F) -> Timeout<F, Sleep> {
         Timeout::new(future, Self::sleep_until(deadline))
+    }
+
+    fn select4<A: Future, B: Future, C: Future, D: Future>(
+        first: A,
+        second: B,
+        third: C,
+        fourth: D,
+    ) -> impl Future<Output = Select4<A::Output, B::Output, C::Output, D::Output>> {
+        FirstOfFour { first, second, third, fourth }
     }
 
     fn is_panic(_error: &JoinError) -> bool {

@@ -190,14 +190,16 @@ pub struct Receiver<T> {
 
 impl<T> Receiver<T> {
     /// Polls for the next message; `None` once the channel is closed and empty.
+    #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
-        if let Some(message) = self.shared.pop() {
-            return Poll::Ready(Some(message));
+        // Most polls find nothing, and need not move a message for that.
+        if !self.is_empty() {
+            return Poll::Ready(self.shared.pop());
         }
         if self.shared.senders.get() == 0 {
             return Poll::Ready(None);
         }
-        super::waiters::store_waker(&self.shared.waker, cx);
+        super::waiters::store_waker(&mut self.shared.waker.borrow_mut(), cx);
         Poll::Pending
     }
 

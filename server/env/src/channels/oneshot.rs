@@ -112,7 +112,7 @@ impl<T> Future for OneshotReceiver<T> {
         if self.shared.sender_gone.get() {
             return Poll::Ready(Err(OneshotClosed));
         }
-        super::waiters::store_waker(&self.shared.waker, cx);
+        super::waiters::store_waker(&mut self.shared.waker.borrow_mut(), cx);
         Poll::Pending
     }
 }

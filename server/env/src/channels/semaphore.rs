@@ -31,6 +31,7 @@ impl Semaphore {
     }
 
     /// Waits for a permit. Dropping the future gives up the place in the queue.
+    #[inline]
     pub fn acquire(&self) -> Acquire<'_> {
         Acquire { semaphore: self, waiter: None }
     }
@@ -52,12 +53,14 @@ impl Semaphore {
     }
 
     /// Returns a permit that was kept with `Permit::forget`.
+    #[inline]
     pub fn release(&self) {
         if self.closed.get() || !self.waiters.serve_first() {
             self.free.set(self.free.get() + 1);
         }
     }
 
+    #[inline]
     fn take_free(&self) -> bool {
         if self.closed.get() || self.free.get() == 0 {
             return false;
@@ -77,6 +80,7 @@ pub struct Permit<'a> {
 
 impl Permit<'_> {
     /// Keeps the permit taken until `Semaphore::release` returns it.
+    #[inline]
     pub fn forget(self) {
         std::mem::forget(self);
     }
@@ -98,6 +102,7 @@ pub struct Acquire<'a> {
 impl<'a> Future for Acquire<'a> {
     type Output = Result<Permit<'a>, Closed>;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let semaphore = self.semaphore;
         match self.waiter {
@@ -117,6 +122,7 @@ impl<'a> Future for Acquire<'a> {
 }
 
 impl Drop for Acquire<'_> {
+    #[inline]
     fn drop(&mut self) {
         if self.waiter.is_some_and(|ticket| !self.semaphore.waiters.leave(ticket)) {
             // The permit was granted but never taken: pass it on.

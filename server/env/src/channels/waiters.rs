@@ -1,4 +1,4 @@
-//! A first-come-first-served list of waiting tasks, the base of every channel here.
+//! A first-come-first-served list of waiting tasks, for the semaphore and `Notify`.
 //!
 //! A waiter is served exactly once. The channel defines what that means (a permit handed over, a
 //! change to look at). A waiter that is dropped before it is served leaves no trace.
@@ -40,8 +40,9 @@ impl Waiters {
     }
 
     /// Serves the task that has waited longest. Returns false if there is none.
+    #[inline]
     pub(super) fn serve_first(&self) -> bool {
-        self.serve_before(self.next.get())
+        !self.is_empty() && self.serve_before(self.next.get())
     }
 
     /// Serves all tasks that wait now, but none that join meanwhile.
@@ -77,11 +78,11 @@ impl Waiters {
     }
 }
 
-/// Stores the waker of a channel's only waiter. Most polls find it there already, and save the two atomic
+/// Stores a receiver's waker. Most polls find it there already, and save the two atomic
 /// operations of replacing it.
 #[inline]
-pub(super) fn store_waker(stored: &RefCell<Option<Waker>>, cx: &Context<'_>) {
-    match &mut *stored.borrow_mut() {
+pub(super) fn store_waker(stored: &mut Option<Waker>, cx: &Context<'_>) {
+    match stored {
         Some(waker) => waker.clone_from(cx.waker()),
         none => *none = Some(cx.waker().clone()),
     }

@@ -2,18 +2,21 @@
 //!
 //! A borrowed value must not be held across an await or a send; the cell inside would panic instead
 //! of blocking.
+//!
+//! openraft starts and drops dozens of waits for each log entry, mostly on values that do not change. So a
+//! receiver keeps its waker from one wait to the next, and a dropped wait may still wake its task once.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
+use std::future::{Future, poll_fn};
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use openraft_rt::Watch;
 use openraft_rt::watch::{RecvError, SendError};
+use slab::Slab;
 
-use super::waiters::{Ticket, Waiters};
+use super::waiters::store_waker;
 
 /// The type by which openraft uses this channel.
 #[derive(Debug)]
@@ -31,28 +34,64 @@ impl Watch for LocalWatch {
 
 /// Creates a watched value that starts as `init`, which counts as seen by the first receiver.
 pub fn watch<T>(init: T) -> (WatchSender<T>, WatchReceiver<T>) {
-    let shared = Rc::new(Shared {
-        value: RefCell::new(init),
-        version: Cell::new(0),
-        senders: Cell::new(1),
-        receivers: Cell::new(1),
-        waiters: Waiters::default(),
-    });
-    (WatchSender { shared: Rc::clone(&shared) }, WatchReceiver { shared, seen: 0 })
+    let signal =
+        Signal { version: Cell::new(0), senders: Cell::new(1), wakers: RefCell::default() };
+    let shared = Rc::new(Shared { value: RefCell::new(init), receivers: Cell::new(1), signal });
+    (WatchSender { shared: Rc::clone(&shared) }, WatchReceiver { shared, seen: 0, slot: None })
 }
 
 struct Shared<T> {
     value: RefCell<T>,
-    version: Cell<u64>,
-    senders: Cell<usize>,
     receivers: Cell<usize>,
-    waiters: Waiters,
+    signal: Signal,
 }
 
-impl<T> Shared<T> {
+/// What receivers wait for.
+struct Signal {
+    version: Cell<u64>,
+    senders: Cell<usize>,
+    /// A slot for each receiver that has ever waited.
+    wakers: RefCell<Slab<Option<Waker>>>,
+}
+
+impl Signal {
+    #[inline]
     fn announce(&self) {
         self.version.set(self.version.get() + 1);
-        self.waiters.serve_all();
+        if !self.wakers.borrow().is_empty() {
+            self.wake_all();
+        }
+    }
+
+    fn wake_all(&self) {
+        let slots = self.wakers.borrow().capacity();
+        for slot in 0..slots {
+            // The borrow ends first: waking may drop a task that has a receiver.
+            let waker = self.wakers.borrow_mut().get_mut(slot).and_then(Option::take);
+            if let Some(waker) = waker {
+                waker.wake();
+            }
+        }
+    }
+
+    #[inline]
+    fn poll_changed(
+        &self,
+        seen: &mut u64,
+        slot: &mut Option<usize>,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), RecvError>> {
+        if *seen != self.version.get() {
+            *seen = self.version.get();
+            return Poll::Ready(Ok(()));
+        }
+        if self.senders.get() == 0 {
+            return Poll::Ready(Err(RecvError(())));
+        }
+        let mut wakers = self.wakers.borrow_mut();
+        let slot = *slot.get_or_insert_with(|| wakers.insert(None));
+        store_waker(&mut wakers[slot], cx);
+        Poll::Pending
     }
 }
 
@@ -67,7 +106,7 @@ impl<T> openraft_rt::WatchSender<LocalWatch, T> for WatchSender<T> {
             return Err(SendError(value));
         }
         let old = self.shared.value.replace(value);
-        self.shared.announce();
+        self.shared.signal.announce();
         drop(old);
         Ok(())
     }
@@ -78,7 +117,7 @@ impl<T> openraft_rt::WatchSender<LocalWatch, T> for WatchSender<T> {
     {
         let modified = modify(&mut self.shared.value.borrow_mut());
         if modified {
-            self.shared.announce();
+            self.shared.signal.announce();
         }
         modified
     }
@@ -89,23 +128,27 @@ impl<T> openraft_rt::WatchSender<LocalWatch, T> for WatchSender<T> {
 
     fn subscribe(&self) -> WatchReceiver<T> {
         self.shared.receivers.set(self.shared.receivers.get() + 1);
-        WatchReceiver { shared: Rc::clone(&self.shared), seen: self.shared.version.get() }
+        WatchReceiver {
+            shared: Rc::clone(&self.shared),
+            seen: self.shared.signal.version.get(),
+            slot: None,
+        }
     }
 }
 
 impl<T> Clone for WatchSender<T> {
     fn clone(&self) -> Self {
-        self.shared.senders.set(self.shared.senders.get() + 1);
+        self.shared.signal.senders.set(self.shared.signal.senders.get() + 1);
         Self { shared: Rc::clone(&self.shared) }
     }
 }
 
 impl<T> Drop for WatchSender<T> {
     fn drop(&mut self) {
-        let left = self.shared.senders.get() - 1;
-        self.shared.senders.set(left);
+        let left = self.shared.signal.senders.get() - 1;
+        self.shared.signal.senders.set(left);
         if left == 0 {
-            self.shared.waiters.serve_all();
+            self.shared.signal.wake_all();
         }
     }
 }
@@ -120,11 +163,13 @@ impl<T> fmt::Debug for WatchSender<T> {
 pub struct WatchReceiver<T> {
     shared: Rc<Shared<T>>,
     seen: u64,
+    /// Its key in `Signal::wakers`.
+    slot: Option<usize>,
 }
 
 impl<T> openraft_rt::WatchReceiver<LocalWatch, T> for WatchReceiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> {
-        Changed { receiver: self, waiter: None }
+        poll_fn(move |cx| self.shared.signal.poll_changed(&mut self.seen, &mut self.slot, cx))
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
@@ -132,7 +177,7 @@ impl<T> openraft_rt::WatchReceiver<LocalWatch, T> for WatchReceiver<T> {
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        self.seen = self.shared.version.get();
+        self.seen = self.shared.signal.version.get();
         self.shared.value.borrow()
     }
 }
@@ -140,13 +185,17 @@ impl<T> openraft_rt::WatchReceiver<LocalWatch, T> for WatchReceiver<T> {
 impl<T> Clone for WatchReceiver<T> {
     fn clone(&self) -> Self {
         self.shared.receivers.set(self.shared.receivers.get() + 1);
-        Self { shared: Rc::clone(&self.shared), seen: self.seen }
+        Self { shared: Rc::clone(&self.shared), seen: self.seen, slot: None }
     }
 }
 
 impl<T> Drop for WatchReceiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.set(self.shared.receivers.get() - 1);
+        if let Some(slot) = self.slot {
+            // Dropped after the borrow has ended.
+            let _waker = self.shared.signal.wakers.borrow_mut().remove(slot);
+        }
     }
 }
 
@@ -156,42 +205,13 @@ impl<T> fmt::Debug for WatchReceiver<T> {
     }
 }
 
-struct Changed<'a, T> {
-    receiver: &'a mut WatchReceiver<T>,
-    waiter: Option<Ticket>,
-}
-
-impl<T> Future for Changed<'_, T> {
-    type Output = Result<(), RecvError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = &mut *self;
-        let version = this.receiver.shared.version.get();
-        if version != this.receiver.seen {
-            this.receiver.seen = version;
-            return Poll::Ready(Ok(()));
-        }
-        if this.receiver.shared.senders.get() == 0 {
-            return Poll::Ready(Err(RecvError(())));
-        }
-        let waiters = &this.receiver.shared.waiters;
-        if !this.waiter.is_some_and(|ticket| waiters.renew(ticket, cx)) {
-            this.waiter = Some(waiters.join(cx));
-        }
-        Poll::Pending
-    }
-}
-
-impl<T> Drop for Changed<'_, T> {
-    fn drop(&mut self) {
-        if let Some(ticket) = self.waiter {
-            self.receiver.shared.waiters.leave(ticket);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
     use futures_util::FutureExt;
     use openraft_rt::{WatchReceiver as _, WatchSender as _};
 
@@ -207,14 +227,43 @@ mod tests {
         assert_eq!(receiver.changed().now_or_never(), Some(Err(RecvError(()))));
     }
 
+    #[derive(Default)]
+    struct Task {
+        wakeups: AtomicUsize,
+    }
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.wakeups.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Begins a wait as a new task, and drops the wait.
+    fn wait(receiver: &mut WatchReceiver<u8>) -> Arc<Task> {
+        let task = Arc::new(Task::default());
+        let waker = Waker::from(Arc::clone(&task));
+        assert!(pin!(receiver.changed()).poll(&mut Context::from_waker(&waker)).is_pending());
+        task
+    }
+
     #[test]
-    fn a_dropped_wait_leaves_no_trace() {
+    fn changes_wake_the_last_task_of_each_receiver_once() {
         let (sender, mut receiver) = watch(0);
-        let mut other = receiver.clone();
-        assert!(receiver.changed().now_or_never().is_none());
-        assert!(sender.shared.waiters.is_empty());
+        let (mut gone, mut other) = (receiver.clone(), receiver.clone());
+        let tasks = [wait(&mut gone), wait(&mut receiver), wait(&mut receiver), wait(&mut other)];
+        drop(gone);
         sender.send(1).expect("receivers live");
-        assert!(other.changed().now_or_never().is_some());
-        assert!(receiver.changed().now_or_never().is_some());
+        sender.send(2).expect("receivers live");
+        let wakeups = tasks.each_ref().map(|task| task.wakeups.load(Ordering::Relaxed));
+        assert_eq!(wakeups, [0, 0, 1, 1]);
+        assert_eq!(tasks.each_ref().map(Arc::strong_count), [1; 4]);
+    }
+
+    #[test]
+    fn the_end_wakes_a_receiver() {
+        let (sender, mut receiver) = watch(0);
+        let task = wait(&mut receiver);
+        drop(sender);
+        assert_eq!(task.wakeups.load(Ordering::Relaxed), 1);
     }
 }

@@ -53,9 +53,11 @@ where
         let (under_way, notices) = (VecDeque::new(), Notices::new());
         // openraft reads a closed stream to its end, however long a follower takes to answer.
         let deposed = client.network.rounds.clone().ended(first.vote.leader_id);
-        let mut pipeline = Self { client, input, input_ended: false, under_way, notices, cuts };
-        pipeline.send(Some(first)).await?;
-        let next = |pipeline: Option<Self>| async move { pipeline?.next().await };
+        // Boxed, because the stream moves it for each answer.
+        let mut pipeline =
+            Box::new(Self { client, input, input_ended: false, under_way, notices, cuts });
+        pipeline.send(first).await?;
+        let next = |pipeline: Option<Box<Self>>| async move { pipeline?.next().await };
         Ok(stream::unfold(Some(pipeline), next).take_until(deposed).boxed_local())
     }
 
@@ -66,11 +68,9 @@ where
                 || self.under_way.len() < PIPELINE_MAX && bytes < PIPELINE_BYTES_MAX)
     }
 
-    async fn send(&mut self, rpc: Option<AppendEntriesRequest<C<E>>>) -> Rpc<(), E> {
-        if let Some(rpc) = rpc {
-            self.notices.sent(&rpc);
-            self.under_way.push_back(self.client.append(rpc).await?);
-        }
+    async fn send(&mut self, rpc: AppendEntriesRequest<C<E>>) -> Rpc<(), E> {
+        self.notices.sent(&rpc);
+        self.under_way.push_back(self.client.append(rpc).await?);
         Ok(())
     }
 
@@ -82,7 +82,7 @@ where
     }
 
     /// Returns the next answer in order. Meanwhile sends the requests that arrive.
-    async fn next(mut self) -> Option<(Rpc<AppendResult<C<E>>, E>, Option<Self>)> {
+    async fn next(mut self: Box<Self>) -> Option<(Rpc<AppendResult<C<E>>, E>, Option<Box<Self>>)> {
         loop {
             if self.input_ended && self.under_way.is_empty() {
                 return None;
@@ -103,14 +103,16 @@ where
                     Err(RPCError::Network(NetworkError::new(&Overtaken)))
                 }
                 Step::Cut => Ok(()),
-                Step::Input(Some(rpc)) => {
-                    let rpc = self.notices.pass(rpc);
-                    self.send(rpc).await
-                }
+                Step::Input(Some(rpc)) => match self.notices.pass(rpc) {
+                    Some(entries) => self.send(entries).await,
+                    None => Ok(()),
+                },
                 step @ (Step::Input(None) | Step::NoticeDue) => {
                     self.input_ended |= matches!(step, Step::Input(None));
-                    let notice = self.notices.take();
-                    self.send(notice).await
+                    match self.notices.take() {
+                        Some(notice) => self.send(notice).await,
+                        None => Ok(()),
+                    }
                 }
             };
             if let Err(error) = sent {
@@ -125,6 +127,7 @@ where
             return Step::Cut;
         }
         let has_room = self.has_room();
+        let is_waiting = !self.under_way.is_empty();
         let Self { client: Client { network, .. }, input, under_way, notices, .. } = self;
         let answer = async {
             match under_way.front_mut() {
@@ -133,7 +136,14 @@ where
             }
         };
         let input = async { if has_room { input.next().await } else { pending().await } };
-        let cut = network.cuts.since(network.cuts.version());
+        // Only a stream that waits for answers can be overtaken.
+        let cut = async {
+            if is_waiting {
+                network.cuts.since(network.cuts.version()).await
+            } else {
+                pending().await
+            }
+        };
         match E::Rt::select4(answer, input, notices.due(network), cut).await {
             Select4::First(answered) => {
                 under_way.pop_front();
