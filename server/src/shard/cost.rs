@@ -7,13 +7,18 @@ use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::member::MemberCommand;
 use leasehold_protocol::peer::MemberEntry;
 
-/// The cost of changing one key, in addition to the command's bytes.
+/// The cost of a command without its keys and values.
+const BASE: u64 = 52;
+/// The cost of changing one key, in addition to its bytes.
 const KEY: u64 = 160;
-/// The cost of an ordinary acquire or release. The nodes need as long for it as for 300 bytes of a value.
-pub(super) const COMMAND: u64 = KEY + 144;
+/// The cost of an ordinary acquire or release, with a key of 16 bytes.
+pub(super) const COMMAND: u64 = BASE + KEY + 16;
 
 /// The cost of the packets to and from a connection, which its waiting commands share.
-pub(super) const PACKETS: u64 = 2 * COMMAND;
+pub(super) const PACKETS: u64 = 3 * COMMAND;
+
+/// An upper bound for the bytes of a command without its keys and values.
+const FIXED_LEN: usize = 128;
 
 /// The cost of a lease that the clean-up ends, and again of each of its keys. The clean-up limits its steps itself,
 /// so one of them fits into one proposal. Several entries for a step would take several commits.
@@ -35,14 +40,13 @@ pub(super) fn cost_of(command: &Command, size: usize, is_from_client: bool, stat
         }
         _ => 1,
     };
-    KEY * keys as u64 + size as u64
+    BASE + KEY * keys as u64 + (size - FIXED_LEN) as u64
 }
 
 /// Returns an upper bound for the bytes that the command takes in an entry.
 pub(super) fn size_of_command(command: &Command) -> usize {
-    const FIXED: usize = 128;
     let caller = |acks: usize| 8 * acks;
-    FIXED
+    FIXED_LEN
         + match command {
             Command::Acquire { caller: who, key, value, .. }
             | Command::SetValue { caller: who, key, value, .. } => {

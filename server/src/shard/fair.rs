@@ -12,7 +12,8 @@
 //! - A member that has been idle is served next, but has saved nothing up.
 //! - Each member has exactly one entry in `order`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 /// A line that runs empty keeps room for this many items.
 const IDLE_CAPACITY: usize = 1024;
@@ -130,7 +131,6 @@ struct Turn {
 }
 
 struct Member<Q> {
-    turn: Turn,
     /// The cost of the items that have left in this turn.
     spent: u64,
     queue: Q,
@@ -141,16 +141,25 @@ pub(super) struct Fair<K, Q, const TURN: u64 = 1> {
     /// A member whose queue has run empty stays until its next turn. Otherwise a client that always has
     /// one command in flight would be a newcomer each time.
     members: BTreeMap<K, Member<Q>>,
-    order: BTreeMap<Turn, K>,
+    order: BinaryHeap<Reverse<(Turn, K)>>,
     /// The virtual time, at which newcomers start.
     time: u64,
+    /// No member starts later.
+    latest_start: u64,
     last_serial: u64,
     cost: u64,
 }
 
 impl<K, Q, const TURN: u64> Default for Fair<K, Q, TURN> {
     fn default() -> Self {
-        Self { members: BTreeMap::new(), order: BTreeMap::new(), time: 0, last_serial: 0, cost: 0 }
+        Self {
+            members: BTreeMap::new(),
+            order: BinaryHeap::new(),
+            time: 0,
+            latest_start: 0,
+            last_serial: 0,
+            cost: 0,
+        }
     }
 }
 
@@ -160,24 +169,23 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Fair<K, Q, TURN> {
         self.members.get(&key).map(|member| &member.queue).filter(|queue| !queue.is_empty())
     }
 
-    fn end_turn(&mut self, key: K) {
-        let count = self.members.len() as u64;
-        let member = self.members.get_mut(&key).expect("a turn belongs to a member");
-        self.order.remove(&member.turn);
-        let spent = std::mem::take(&mut member.spent);
-        if !member.turn.was_served {
+    /// Moves the first member to the place of its next turn.
+    fn end_turn(&mut self, spent: u64) {
+        assert_eq!(self.members.len(), self.order.len(), "each member has one turn");
+        let mut first = self.order.peek_mut().expect("a member has just been served");
+        let Reverse((turn, _)) = &mut *first;
+        if !turn.was_served {
             // If newcomers did not advance the time, a steady stream of them would starve the others. And
             // members that came together would stay due together, so a light one would wait for all their turns.
-            self.time += spent.div_ceil(count);
+            self.time += spent.div_ceil(self.members.len() as u64);
         }
         self.last_serial += 1;
-        member.turn = Turn { start: self.time + spent, was_served: true, serial: self.last_serial };
-        self.order.insert(member.turn, key);
+        *turn = Turn { start: self.time + spent, was_served: true, serial: self.last_serial };
+        self.latest_start = self.latest_start.max(turn.start);
         if self.cost == 0 {
             // Nobody waits, so nobody owes anything.
-            self.time = self.order.last_key_value().map_or(0, |(turn, _)| turn.start) + 1;
+            self.time = self.latest_start + 1;
         }
-        assert_eq!(self.members.len(), self.order.len(), "each member has one turn");
     }
 
     fn heaviest_key(&self) -> Option<K> {
@@ -197,8 +205,8 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
         self.last_serial += 1;
         let newcomer = Turn { start: self.time, was_served: false, serial: self.last_serial };
         let member = self.members.entry(key).or_insert_with(|| {
-            self.order.insert(newcomer, key);
-            Member { turn: newcomer, spent: 0, queue: Q::default() }
+            self.order.push(Reverse((newcomer, key)));
+            Member { spent: 0, queue: Q::default() }
         });
         member.queue.push(rest, cost, item);
         self.cost += cost;
@@ -209,19 +217,20 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
             return None;
         }
         loop {
-            let (_, &key) = self.order.first_key_value().expect("a queue with items has members");
+            let Reverse((turn, key)) = *self.order.peek().expect("a queue with items has members");
             let member = self.members.get_mut(&key).expect("a turn belongs to a member");
             if member.queue.is_empty() {
-                self.order.pop_first();
+                self.order.pop();
                 self.members.remove(&key);
                 continue;
             }
             let (cost, item) = member.queue.pop_if(fits)?;
             self.cost -= cost;
             member.spent += cost;
-            self.time = self.time.max(member.turn.start);
+            self.time = self.time.max(turn.start);
             if member.spent >= TURN || member.queue.is_empty() {
-                self.end_turn(key);
+                let spent = std::mem::take(&mut member.spent);
+                self.end_turn(spent);
             }
             return Some((cost, item));
         }
@@ -235,11 +244,11 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
             self.cost += member.queue.cost();
             // Without a majority nothing is popped, and members would pile up.
             let has_lost_all = had_items && member.queue.is_empty();
-            if has_lost_all {
-                self.order.remove(&member.turn);
-            }
             !has_lost_all
         });
+        if self.order.len() > self.members.len() {
+            self.order.retain(|Reverse((_, key))| self.members.contains_key(key));
+        }
     }
 
     fn shed(

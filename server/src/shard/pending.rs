@@ -26,7 +26,7 @@ const SHED_LEN: usize = 64;
 /// The cost of a turn. The commands of one turn share an entry, and so their answers share a packet.
 const TURN: u64 = 32 * COMMAND;
 
-/// A command in the queue.
+/// A command in the queue. It is boxed, or each level would copy it on its way in and out.
 pub(super) struct Queued {
     pub(super) command: Command,
     pub(super) slot: Slot,
@@ -46,7 +46,7 @@ enum Side {
 /// One level of the queue.
 type Level<Q> = Fair<u64, Q, TURN>;
 /// The commands of a process, by connection.
-type Connections = Level<Line<Queued>>;
+type Connections = Level<Line<Box<Queued>>>;
 /// By side, identity, program and process.
 type Shares = Fair<Side, Level<Level<Level<Connections>>>, TURN>;
 
@@ -82,12 +82,12 @@ impl Pending {
 
     /// Returns the oldest command of the heaviest user.
     pub(super) fn heaviest(&self) -> Option<&Queued> {
-        self.shares.heaviest()
+        self.shares.heaviest().map(Box::as_ref)
     }
 
     /// Adds a command. Returns the slots of the commands for which there is no room now, which need not
     /// include this one.
-    pub(super) fn push(&mut self, queued: Queued, cost: u64) -> Vec<Slot> {
+    pub(super) fn push(&mut self, queued: Box<Queued>, cost: u64) -> Vec<Slot> {
         let may_use_reserve = frees(&queued.command);
         let sender = queued.slot.sender;
         let client = self.client(sender);
@@ -112,8 +112,11 @@ impl Pending {
     }
 
     /// Removes the command whose turn it is, if `fits` accepts it. Returns it with its cost.
-    pub(super) fn pop_if(&mut self, fits: impl FnOnce(&Queued) -> bool) -> Option<(u64, Queued)> {
-        let (cost, queued) = self.shares.pop_if(fits)?;
+    pub(super) fn pop_if(
+        &mut self,
+        fits: impl FnOnce(&Queued) -> bool,
+    ) -> Option<(u64, Box<Queued>)> {
+        let (cost, queued) = self.shares.pop_if(|queued| fits(queued))?;
         self.len -= 1;
         self.bytes -= queued.size;
         Some((cost, queued))
@@ -137,15 +140,19 @@ impl Pending {
 
     fn shed(&mut self, may_go: impl Fn(&Queued) -> bool) -> Vec<Slot> {
         let mut removed = Vec::new();
-        self.shares.shed(SHED_LEN, &may_go, &mut removed);
+        self.shares.shed(SHED_LEN, &|queued| may_go(queued), &mut removed);
         self.forget(removed)
     }
 
-    fn forget(&mut self, removed: Vec<Queued>) -> Vec<Slot> {
-        self.len -= removed.len();
-        self.bytes -= removed.iter().map(|queued| queued.size).sum::<usize>();
+    fn forget(&mut self, removed: impl IntoIterator<Item = Box<Queued>>) -> Vec<Slot> {
+        let mut slots = Vec::new();
+        for queued in removed {
+            self.len -= 1;
+            self.bytes -= queued.size;
+            slots.push(queued.slot);
+        }
         assert_eq!(self.len == 0, self.shares.is_empty(), "the count follows the queue");
-        removed.into_iter().map(|queued| queued.slot).collect()
+        slots
     }
 }
 
@@ -171,7 +178,7 @@ mod tests {
     /// Returns the senders of the refused commands.
     fn push(pending: &mut Pending, sender: Sender, command: Command, size: usize) -> Vec<Sender> {
         let slot = Slot { sender: Some(sender), ..Slot::internal(None, MonoTime(0), |_| {}) };
-        let queued = Queued { command, slot, size, since: MonoTime(0), serial: 0 };
+        let queued = Box::new(Queued { command, slot, size, since: MonoTime(0), serial: 0 });
         pending.push(queued, size as u64).iter().map(|slot| slot.sender.unwrap()).collect()
     }
 

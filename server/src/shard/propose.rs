@@ -51,14 +51,15 @@ impl<E: Env> Shard<E> {
             Ok(seat) => seat,
             Err(refusal) => return to.send(&Reply::Error(refusal)),
         };
-        self.note_acquire(&request.command, &to);
+        let now = self.clock.now();
+        self.note_acquire(&request.command, &to, now);
         let mut wait = None;
         if let Command::Acquire { caller, wait_ms: 1.., .. }
         | Command::AcquireAll { caller, wait_ms: 1.., .. } = &request.command
             && !self.is_strange(caller)
         {
             if origin == Origin::Client {
-                wait = self.waits.borrow_mut().register(caller, to.clone(), self.clock.now());
+                wait = self.waits.borrow_mut().register(caller, to.clone(), now);
                 if wait.is_none() {
                     return self.busy(&to);
                 }
@@ -67,7 +68,7 @@ impl<E: Env> Shard<E> {
                 self.note_resent(leadership, caller, &to);
             }
         }
-        let deadline = self.deadline(request.timeout_ms);
+        let deadline = now.after(Self::timeout(request.timeout_ms));
         let sender = self.sender_of(&request.command, &to);
         let recipient = Some(Recipient::Request { to, wait });
         let slot = Slot { recipient, under: None, deadline, seat, sender: Some(sender) };

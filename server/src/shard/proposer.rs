@@ -35,7 +35,7 @@ const PROPOSALS_MAX: usize = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(2);
 
 /// The cost of a proposal that exceeds the window. A client counts as light with up to half of that.
-const OVERDRAFT: u64 = 24 * COMMAND;
+const OVERDRAFT: u64 = 32 * COMMAND;
 
 /// The longest command that passes the input checks fits into an entry with room to spare.
 const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
@@ -102,7 +102,8 @@ pub(super) struct Proposer {
     pending: Pending,
     last_serial: u64,
     /// The commands of the next entry. Empty between calls, and kept for its memory.
-    chosen: Vec<Queued>,
+    #[expect(clippy::vec_box, reason = "they come boxed, and sorting moves only the pointers")]
+    chosen: Vec<Box<Queued>>,
     in_flight: BTreeMap<u64, Proposal>,
     bytes_in_flight: usize,
     cost_in_flight: u64,
@@ -176,8 +177,8 @@ impl Proposer {
         let size = size_of_command(&command);
         let cost = cost_of(&command, size, slot.sender.is_some(), state);
         self.last_serial += 1;
-        self.pending
-            .push(Queued { command, slot, size, since: now, serial: self.last_serial }, cost)
+        let queued = Queued { command, slot, size, since: now, serial: self.last_serial };
+        self.pending.push(Box::new(queued), cost)
     }
 
     /// Takes the commands of the next entry from the queue, and calls `waited` with the time that each has
@@ -224,7 +225,7 @@ impl Proposer {
 
     fn begin(&mut self, moment: Moment<'_>, cost: u64, bytes_max: usize) -> Entry {
         // Fairness only selects the commands. Unless some are left behind, they enter the log as they came.
-        self.chosen.sort_unstable_by_key(|queued| queued.serial);
+        self.chosen.sort_by_key(|queued| queued.serial);
         let commands = self.chosen.len();
         let mut writer = BatchWriter::with_capacity(moment.wall_ms, bytes_max);
         let mut slots = Vec::with_capacity(commands);

@@ -16,10 +16,10 @@ use super::cost::COMMAND;
 /// Enough for the leader to work on one proposal while the followers work on another.
 pub(super) const MIN: u64 = 2 * SHARE_MIN;
 /// About what the nodes can apply in a millisecond.
-const PER_MS: u64 = 128 * COMMAND;
-const MAX: u64 = 8 * 1024 * COMMAND;
+const PER_MS: u64 = 170 * COMMAND;
+const MAX: u64 = 11 * 1024 * COMMAND;
 /// Each entry has a fixed price, so the window is not divided into smaller proposals than this.
-const SHARE_MIN: u64 = 96 * COMMAND;
+const SHARE_MIN: u64 = 128 * COMMAND;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
@@ -61,9 +61,9 @@ mod tests {
 
     #[test]
     fn a_few_proposals_fill_a_window_that_grows_with_links_and_disks_up_to_a_limit() {
-        assert_eq!(proposals(Duration::ZERO), [96; 2]);
-        assert_eq!(proposals(Duration::from_millis(20)), [688; 4]);
-        assert_eq!(proposals(Duration::from_hours(1)), [2_048; 4]);
+        assert_eq!(proposals(Duration::ZERO), [128; 2]);
+        assert_eq!(proposals(Duration::from_millis(20)), [914; 4]);
+        assert_eq!(proposals(Duration::from_hours(1)), [2_816; 4]);
     }
 
     #[test]

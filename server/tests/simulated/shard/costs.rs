@@ -83,7 +83,7 @@ fn per_operation(in_flight: u64) -> String {
 fn a_lone_operation() {
     assert_eq!(
         per_operation(1),
-        "173.2 allocations, 4.19 messages, 624 bytes sent, 816 bytes of log"
+        "174.3 allocations, 4.19 messages, 624 bytes sent, 816 bytes of log"
     );
 }
 
@@ -91,6 +91,6 @@ fn a_lone_operation() {
 fn one_of_64_operations_in_flight() {
     assert_eq!(
         per_operation(64),
-        "19.3 allocations, 0.12 messages, 224 bytes sent, 331 bytes of log"
+        "20.2 allocations, 0.12 messages, 224 bytes sent, 331 bytes of log"
     );
 }
