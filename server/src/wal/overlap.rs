@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use crate::env::SYNCS_MAX;
 
-/// The shortest sync that is worth overlapping. Below it, the further entries and the padding cost a busy
-/// node more than they save.
-const SLOW_SYNC: Duration = Duration::from_micros(1_600);
+/// The least time from one overlapping sync to the next. A basic cloud volume takes 3,000 writes a second,
+/// and new segments and snapshots need some of them.
+const INTERVAL_MIN: Duration = Duration::from_micros(400);
 /// Overlapping costs writes and processor time, so it must cut a record's wait to this share.
 const BREAK_EVEN: f64 = 0.9;
 /// A wait counts as at most this many usual ones. Otherwise one pause of the machine would outweigh minutes.
@@ -121,8 +121,12 @@ impl Overlap {
 
     /// Returns how long after a sync the next one may begin; `None` if it must wait for its end.
     pub(crate) fn interval(&self) -> Option<Duration> {
-        let slow = self.quickest.filter(|took| *took >= SLOW_SYNC)?;
-        (self.is_possible && self.pause == 0).then_some(slow / SYNCS_MAX as u32)
+        let quickest = self.quickest?;
+        // The account cannot protect a quicker disk: a log that seldom has two syncs at once would pad every
+        // batch, and never be charged for it.
+        let has_time_for_two = quickest >= 2 * INTERVAL_MIN;
+        let interval = (quickest / SYNCS_MAX as u32).max(INTERVAL_MIN);
+        (self.is_possible && has_time_for_two && self.pause == 0).then_some(interval)
     }
 }
 
@@ -180,7 +184,8 @@ mod tests {
     fn only_a_disk_that_is_always_slow_gets_overlapping_syncs() {
         assert_eq!(after(&[]), None);
         assert_eq!(after(&[(1, 2_400)]), Some(600));
-        assert_eq!(after(&[(1, 1_500)]), None);
+        assert_eq!(after(&[(1, 1_000)]), Some(400));
+        assert_eq!(after(&[(1, 700)]), None);
         assert_eq!(after(&[(9, 2_400), (1, 130), (20, 9_000)]), None);
         assert_eq!(after(&[(1, 2_400), (1, 9_000)]), None);
         assert_eq!(after(&[(1, 0), (400, 2_400)]), Some(600));

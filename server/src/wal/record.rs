@@ -4,6 +4,7 @@
 //! are not a valid record are reported as none; `scan` decides what that means. The layout is in
 //! `docs/contributing/WAL.md` and protected by a golden file.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use leasehold_protocol::ids::ShardId;
@@ -135,16 +136,39 @@ pub(crate) const ENTRY_OVERHEAD_MAX: usize = HEAD_LEN + 8 + ALIGN as usize - 1;
 /// Length of a seal.
 pub(crate) const SEAL_LEN: u64 = HEAD_LEN as u64;
 
-/// Returns records without effect that fill the segment from `offset` to the end of a page, and that end.
+/// Records without effect that fill a page.
 ///
 /// The format has no record for this. Seals have 32 bytes, and a truncation that keeps all
 /// entries has 48.
-pub(crate) fn padding(offset: u64, page_len: u64) -> (impl Iterator<Item = Op>, u64) {
-    let odd = (!offset.is_multiple_of(SEAL_LEN)).then_some(Op::Truncate(Some(u64::MAX)));
-    let seals_from = offset + odd.as_ref().map_or(0, Op::stored_len);
-    let end = seals_from.next_multiple_of(page_len);
-    let seals = std::iter::repeat_n(Op::Seal, ((end - seals_from) / SEAL_LEN) as usize);
-    (odd.into_iter().chain(seals), end)
+pub(crate) struct Padding {
+    pub(crate) truncation: Option<Op>,
+    /// The number of seals after it.
+    pub(crate) seals: u64,
+    /// The end of the page.
+    pub(crate) end: u64,
+}
+
+impl Padding {
+    pub(crate) fn after(offset: u64, page_len: u64) -> Self {
+        let truncation = (!offset.is_multiple_of(SEAL_LEN)).then_some(Op::Truncate(Some(u64::MAX)));
+        let seals_from = offset + truncation.as_ref().map_or(0, Op::stored_len);
+        let end = seals_from.next_multiple_of(page_len);
+        Self { truncation, seals: (end - seals_from) / SEAL_LEN, end }
+    }
+}
+
+/// Encodes a seal for each position. Padding has up to 128 of them, for which `Record::encode` would take
+/// about as long as a follower needs for a whole entry.
+pub(crate) fn encode_seals(seqs: Range<u64>, durable_seq: u64, salt: u64) -> Vec<u8> {
+    let first = Record { shard: ShardId(0), seq: seqs.start, durable_seq, op: Op::Seal };
+    let mut bytes = first.encode(salt).0.repeat((seqs.end - seqs.start) as usize);
+    let seed = seed(salt);
+    for (head, seq) in bytes.chunks_exact_mut(HEAD_LEN).zip(seqs) {
+        head[16..24].copy_from_slice(&seq.to_le_bytes());
+        let crc = crc32c::crc32c_append(seed, &head[4..]);
+        head[0..4].copy_from_slice(&crc.to_le_bytes());
+    }
+    bytes
 }
 
 /// One record.
@@ -258,6 +282,13 @@ mod tests {
         bytes.extend_from_slice(body);
         bytes.resize(record.op.stored_len() as usize, 0);
         bytes
+    }
+
+    #[test]
+    fn the_seals_of_padding_are_ordinary_records() {
+        let seal = |seq| Record { shard: ShardId(0), seq, durable_seq: 7, op: Op::Seal };
+        let one_by_one: Vec<u8> = (250..260).flat_map(|seq| bytes_of(&seal(seq), SALT)).collect();
+        assert_eq!(encode_seals(250..260, 7, SALT), one_by_one);
     }
 
     fn ops() -> Vec<Op> {

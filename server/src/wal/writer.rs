@@ -22,7 +22,7 @@ use super::error::Failure;
 use super::header::{Cut, HEADER_LEN, Header, segment_name};
 use super::inner::Inner;
 use super::overlap::SyncTimes;
-use super::record::{Op, Record, SEAL_LEN, padding};
+use super::record::{Op, Padding, Record, SEAL_LEN, encode_seals};
 use crate::env::{Disk, Env, Segment};
 
 type SegmentOf<E> = <<E as Env>::Disk as Disk>::Segment;
@@ -161,12 +161,19 @@ impl<E: Env> Writer<E> {
         }
         // A record of a shard that the ledger does not know would contradict the next checkpoint.
         let known = inner.ledger.borrow().shards().keys().next().copied();
-        let (ops, end) = padding(self.offset, PADDED_PAGE_LEN);
-        if let Some(known) = known.filter(|_| end + SEAL_LEN <= self.segment.len()) {
-            for op in ops {
-                self.write(if op == Op::Seal { ShardId(0) } else { known }, op);
-            }
+        let padding = Padding::after(self.offset, PADDED_PAGE_LEN);
+        let has_room = padding.end + SEAL_LEN <= self.segment.len();
+        let Some(known) = known.filter(|_| has_room) else { return };
+        if let Some(truncation) = padding.truncation {
+            self.write(known, truncation);
         }
+        if padding.seals > 0 {
+            let seqs = self.next_seq..self.next_seq + padding.seals;
+            self.segment.store(self.offset, &encode_seals(seqs, self.durable_seq, self.salt));
+            self.offset += padding.seals * SEAL_LEN;
+            self.next_seq += padding.seals;
+        }
+        assert_eq!(self.offset, padding.end, "padding fills its page");
     }
 
     /// Begins to sync what was stored since the last call, which is `staged` items of the queue. Returns

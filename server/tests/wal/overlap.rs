@@ -60,6 +60,15 @@ fn a_record_waits_for_little_more_than_one_slow_sync() {
 }
 
 #[test]
+fn a_disk_of_a_millisecond_overlaps_at_most_2500_syncs_a_second() {
+    let (syncs, bytes) = cost(Duration::from_millis(1), 4 << 10);
+    assert!((1.0..1.3).contains(&syncs), "{syncs}");
+    // Each sync has one page.
+    let per_second = (bytes / 4096) as f64 / (500 * STEP).as_secs_f64();
+    assert!((2_000.0..2_600.0).contains(&per_second), "{per_second}");
+}
+
+#[test]
 fn a_fast_disk_and_large_pages_get_no_padding() {
     for (sync_us, page_len) in [(500, 4 << 10), (2_000, 16 << 10), (2_000, 64 << 10)] {
         let (syncs, bytes) = cost(Duration::from_micros(sync_us), page_len);
