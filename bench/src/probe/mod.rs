@@ -4,12 +4,13 @@
 //! Three processes on the same kind of sockets and the same disk as a Leasehold cluster, without
 //! Raft, state machine, leases or retries. A client sends a request; the leader appends it to its
 //! log and syncs that, while its two followers do the same; the leader answers once it and one
-//! follower have it on disk. Requests that arrive during a sync share the next one. A lock service that
-//! keeps its promises can be faster only if its syncs overlap.
+//! follower have it on disk. Requests that arrive during a sync share the next one. On a slow disk, syncs
+//! overlap, up to 3,000 a second.
 
 mod load;
 mod log;
 pub mod node;
+mod pipeline;
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -23,7 +24,7 @@ use self::log::Log;
 use crate::load::{Mode, Outcome, Plan};
 use crate::stats::{Latencies, Summary};
 use crate::storage::Disks;
-use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::clock::Deadline;
 use leasehold_harness::ports;
 use leasehold_harness::process::{POLL, Process, tool};
 
@@ -129,10 +130,10 @@ impl Probe {
         let plan = Plan { mode: Mode::Closed { in_flight: 1 }, connections: 1, ..plan };
         let round_trip = load::run(self.echo, plan, &[])?.acquire;
         let plain = |name: &str| Log::create(&self.dir.path().join(name));
-        let mut logs = [plain("plain-1")?, plain("plain-2")?, plain("plain-3")?];
-        let sync = syncs(&mut logs[0], SYNCS)?.summary();
+        let logs = [plain("plain-1")?, plain("plain-2")?, plain("plain-3")?];
+        let sync = logs[0].time_syncs(SYNCS)?.summary();
         let sync_of_three = std::thread::scope(|scope| {
-            let threads = logs.each_mut().map(|log| scope.spawn(|| syncs(log, SYNCS)));
+            let threads = logs.each_ref().map(|log| scope.spawn(|| log.time_syncs(SYNCS)));
             let mut all = Latencies::default();
             for thread in threads {
                 all.add(&thread.join().expect("it does not panic")?);
@@ -145,17 +146,7 @@ impl Probe {
 
 /// Measures a plain `fdatasync` of one request in `dir`, which may be on a slow disk.
 pub fn plain_sync(dir: &Path) -> io::Result<Summary> {
-    Ok(syncs(&mut Log::create(&dir.join("plain"))?, SYNCS / 10)?.summary())
-}
-
-fn syncs(log: &mut Log, count: usize) -> io::Result<Latencies> {
-    let mut latencies = Latencies::default();
-    for _ in 0..count {
-        let since_ns = now_ns();
-        log.append(&[CONTENT; REQUEST_LEN])?;
-        latencies.record(now_ns() - since_ns);
-    }
-    Ok(latencies)
+    Ok(Log::create(&dir.join("plain"))?.time_syncs(SYNCS / 10)?.summary())
 }
 
 /// Connects to a node, which may still be starting.

@@ -19,7 +19,7 @@ fn answered_requests_are_in_the_logs_of_a_majority() {
     assert!(outcome.operations > 0);
     let logged = probe.logs().map(|log| {
         let bytes = std::fs::read(log).expect("the log exists");
-        bytes.iter().take_while(|byte| **byte != 0).count() as u64
+        bytes.iter().filter(|byte| **byte != 0).count() as u64
     });
     let at_least = outcome.operations * REQUEST_LEN as u64;
     assert!(logged[0] >= at_least, "the leader logged {logged:?}, not {at_least}");
