@@ -5,6 +5,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// Functions that are not counted. None of them may call another, which would turn the counting on again.
+const UNCOUNTED: [&str; 5] = [
+    // The C program's formatting of keys and results is no work of the library.
+    "printf",
+    "snprintf",
+    // These run by the clock, so their share of an operation would depend on the machine's speed. The first
+    // has the handshakes with which nodes test their links.
+    "rustls::*::process_main_protocol",
+    "*::Monitor<E>::publish",
+    "*::publish_wal",
+];
+
 /// Fails unless the programs that this module needs are installed.
 pub(super) fn require() -> io::Result<()> {
     let version = Command::new("valgrind").arg("--version").output();
@@ -15,8 +27,8 @@ pub(super) fn require() -> io::Result<()> {
 pub(super) fn wrap(program: &Command, profile: &Path) -> Command {
     let mut command = Command::new("valgrind");
     command.args(["--tool=callgrind", "--quiet", "--fair-sched=yes"]);
-    // The C program's formatting of keys and results is no work of the library.
-    command.args(["--toggle-collect=printf", "--toggle-collect=snprintf", "--collect-atstart=yes"]);
+    command.args(UNCOUNTED.map(|function| format!("--toggle-collect={function}")));
+    command.arg("--collect-atstart=yes");
     // Callgrind would count a copy with `rep movsb` as one instruction for each byte.
     let never = |name| format!("glibc.cpu.x86_rep_{name}_threshold={}", u32::MAX);
     command.env("GLIBC_TUNABLES", ["movsb", "stosb"].map(never).join(":"));

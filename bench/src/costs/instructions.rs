@@ -60,11 +60,12 @@ impl Load {
     }
 
     /// Valgrind cannot follow `io_uring`. The timings are as much longer as the nodes are slower, so that
-    /// heartbeats keep their share and nobody stands for election.
+    /// heartbeats keep their share and nobody stands for election. Their disks would seem slow, too.
     fn spec(self) -> io::Result<Spec> {
         let spec = Spec::with_default_timings()
             .flag("io", "epoll")
             .flag("auto-transfer", false)
+            .flag("overlap-syncs", false)
             .flag("heartbeat-ms", 500)
             .flag("election-min-ms", 1_500)
             .flag("election-max-ms", 2_500);
@@ -246,6 +247,9 @@ impl CountedNodes {
         let (idle, idle_commands, idle_entries) =
             count(Plan { mode: Mode::Closed { in_flight: 0 }, ..plan })?;
         let (loaded, commands, entries) = count(plan)?;
+        if loaded.iter().zip(idle).any(|(loaded, idle)| *loaded <= idle) {
+            return Err(io::Error::other("the load was too slow to count; is the machine busy?"));
+        }
         let commands = commands - idle_commands;
         let each = |node: usize| (loaded[node] - idle[node]) as f64 / commands;
         Ok(([each(0), each(1)], commands / (entries - idle_entries)))
