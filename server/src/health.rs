@@ -11,11 +11,11 @@
 mod agreement;
 mod commit_time;
 mod diagnosis;
-mod doubts;
 mod kind;
 mod link;
 mod monitor;
 mod problem_log;
+mod recent_failures;
 mod reports;
 mod safe_ttl;
 mod series;

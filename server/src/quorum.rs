@@ -2,7 +2,7 @@
 //!
 //! Every go-ahead asks this: a stop, a transfer, a move of the leader, a revocation, a change of members.
 //! The answer rests on trials of the real thing, and a trial without an answer has failed
-//! (docs/contributing/decisions/026-go-aheads-rest-on-trials.md).
+//! (docs/contributing/decisions/026-quorum-checks-test-every-link.md).
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -22,7 +22,6 @@ use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::{check_key, check_value};
 
 use super::acquisition::Timeline;
-use super::aside::Aside;
 use super::cell::{HoldCell, LossCause};
 use super::change::Change;
 use super::exchange::{Owner, as_request};
@@ -31,6 +30,7 @@ use super::interrupted::LeaseEnd;
 use super::lease::{Lease, refusal_of};
 use super::options::{Further, Options};
 use super::release::drift;
+use super::requeue::Aside;
 use super::settle::{Adoption, OWN_GRANT, Versions};
 use super::{
     Core, Event, ExchangeId, Held, HoldChange, Key, LeaseKey, OPS_MAX, OpId, SessionId, Timer,

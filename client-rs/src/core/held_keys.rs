@@ -1,6 +1,6 @@
 //! An index of the keys that a client holds, in byte order.
 //!
-//! Only `aside` needs it. So it is built at its first use, and costs other programs nothing.
+//! Only `requeue` needs it. So it is built at its first use, and costs other programs nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -16,7 +16,7 @@
 //! An acquire of several keys takes its turns one key after the other, in byte order, and is sent when
 //! it has them all. So it holds nobody up at keys after the one that it lacks, and no cycle of waits can
 //! form here. It keeps each turn, and only older acquires can get in front of it, so it does not starve.
-//! `aside` deals with the time after it was sent.
+//! `requeue` deals with the time after it was sent.
 //!
 //! Invariants:
 //! - An acquire waits in at most one line, and is ahead in the lines of all its earlier keys.

@@ -24,7 +24,6 @@
 
 mod acquire;
 mod acquisition;
-mod aside;
 mod batch;
 mod call;
 mod cell;
@@ -55,6 +54,7 @@ mod progress;
 mod release;
 mod renew;
 mod reports;
+mod requeue;
 mod rng;
 mod session;
 mod settle;

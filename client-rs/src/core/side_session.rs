@@ -1,4 +1,4 @@
-//! Side sessions give the acquires that have stepped aside their own places in the queues (`aside`).
+//! Side sessions give the acquires that have stepped aside their own places in the queues (`requeue`).
 //!
 //! To the program, a side session is part of its *parent*. It has the parent's TTL and label, and the
 //! parent's tasks can enter its holds. It is closed with the parent, or as soon as it is idle.

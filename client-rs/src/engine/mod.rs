@@ -8,20 +8,20 @@
 //!
 //! Background work is one timer task per client and one task per connection, on the runtime in
 //! which the client was made. They end when the client and everything made from it are dropped and
-//! the last requests have been handed to the sockets. Neither a blocked task stops them (`rescue`), nor a
-//! crowd of callers (`crowd`).
+//! the last requests have been handed to the sockets. Neither a blocked task stops them (`blocked_worker`), nor a
+//! crowd of callers (`crowded_runtime`).
 //!
 //! A panic under the lock is a fault of this library. The state may then be anything, so it is
 //! discarded: all holds are lost at once, all waits fail, and later calls are refused.
 
 mod alarm;
+mod blocked_worker;
 pub(crate) mod completions;
 mod conn;
-mod crowd;
+mod crowded_runtime;
 pub(crate) mod dial;
 mod keyring;
 pub(crate) mod releases;
-mod rescue;
 pub(crate) mod signal;
 pub(crate) mod worker;
 mod write;
@@ -39,12 +39,12 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::alarm::Alarm;
+use self::blocked_worker::Tasks;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
 use self::conn::Link;
-use self::crowd::Crowd;
+use self::crowded_runtime::Crowd;
 use self::keyring::{Keyring, follow_files};
 use self::releases::Releases;
-use self::rescue::Tasks;
 use self::signal::Signal;
 use self::worker::Worker;
 use self::write::{Burst, Outlet};
@@ -169,7 +169,7 @@ impl Engine {
                 never = follow_files(end.engine()) => never,
             }
         });
-        if let Err(error) = rescue::watch(&engine) {
+        if let Err(error) = blocked_worker::watch(&engine) {
             tracing::warn!(%error, "the client has no watchdog, so a blocked task can cost locks");
         }
         Ok(engine)

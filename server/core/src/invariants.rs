@@ -431,7 +431,7 @@ fn check_waiter(state: &State, key: &[u8], waiter: &Waiter) -> Result<(), String
     Ok(())
 }
 
-/// Checks the index of `turns` against its definition.
+/// Checks the index of `queue_order` against its definition.
 fn check_turn(state: &State, key: &[u8], place: u64, waiter: &Waiter) -> Result<(), String> {
     let Waiter { lease, number, .. } = *waiter;
     let is_dormant = state.level > Level::V1 && waiter.parts > 1 && {

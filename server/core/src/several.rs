@@ -1,7 +1,7 @@
 //! Acquires of several keys at once: all of them or none.
 //!
 //! Such an acquire takes a place in the queue of each of its keys, all in one step. It is granted in
-//! one step when it is the head of all its queues (`turns`) and every key admits it. Until then it
+//! one step when it is the head of all its queues (`queue_order`) and every key admits it. Until then it
 //! holds nothing. When one of its waits ends, all end.
 //!
 //! Afterwards each hold is independent: it is released, forced or converted by itself and has a

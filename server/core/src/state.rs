@@ -37,10 +37,10 @@ use crate::keys::Keys;
 use crate::members::Members;
 use crate::policy::Policy;
 use crate::quarantine::Bases;
+use crate::queue_order::Turns;
 use crate::remaining::RemainingTimes;
 use crate::resize::Resized;
 use crate::table::Leases;
-use crate::turns::Turns;
 
 /// The highest token: tokens fit in a signed 64-bit column.
 pub(crate) const TOKEN_MAX: u64 = i64::MAX as u64;

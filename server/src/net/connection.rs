@@ -6,7 +6,7 @@
 
 mod admission;
 mod buffers;
-mod places;
+mod eviction;
 mod traffic;
 
 use std::cell::{Cell, RefCell};
@@ -28,7 +28,7 @@ use rand::Rng;
 
 use self::admission::Admission;
 use self::buffers::Buffers;
-use self::places::{Tenancy, Tenants};
+use self::eviction::{Tenancy, Tenants};
 use self::traffic::Traffic;
 use super::backlog::{Backlog, Reservation};
 use super::guests::{Guest, Guests};

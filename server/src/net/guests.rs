@@ -1,7 +1,7 @@
 //! Which connections end if a core has no place for a new one: first those whose clients have not said
 //! hello yet, or have been answered for the last time. So silent strangers take no client's place.
 //!
-//! If nobody can be replaced, a new connection has no place, and `connection::places` decides about it after its
+//! If nobody can be replaced, a new connection has no place, and `connection::eviction` decides about it after its
 //! hello. Only a few at a time can be without one: the sockets for them are shared by all cores.
 
 use std::cell::{Cell, RefCell};

@@ -31,7 +31,6 @@
 //! what waits on a connection, `network` what one stream has in flight, and the WAL what waits for
 //! a flush; callers limit their own proposals and confirmations.
 
-mod canvass;
 mod checks;
 mod compact;
 mod convert;
@@ -45,6 +44,7 @@ mod message;
 mod network;
 pub mod peers;
 mod placement;
+mod quorum_check;
 mod remains;
 mod rounds;
 mod serving;

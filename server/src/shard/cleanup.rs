@@ -8,7 +8,7 @@
 //! Invariants:
 //! - A chore only ever makes something end later, which is always safe (G3).
 //! - The backlog decides no expiry. A silent lease is judged in its step, after a read-index round
-//!   (`attend`), and can be renewed until then.
+//!   (`silent_leases`), and can be renewed until then.
 //! - A client's own close or abandon is no chore. It waits behind that client's other commands, and for nobody else's.
 //! - An operator's request is answered by its deadline, as in `slot`.
 //! - The clean-up speeds up while clients take locks faster than it ends them.
@@ -29,9 +29,9 @@ use openraft::AsyncRuntime;
 use self::backlog::{Backlog, Next, Place};
 pub(super) use self::backlog::{Demand, Source};
 use self::triage::Triage;
-use super::attend::Silent;
 use super::cost::ENDING;
 use super::expire::STALL_MIN;
+use super::silent_leases::Silent;
 use super::slot::Slot;
 use super::{Shard, UNDER_WAY_MAX, window};
 use crate::env::channels::Notify;

@@ -18,7 +18,7 @@ use leasehold_protocol::request::{
 use leasehold_protocol::shard::check_key;
 use openraft::AsyncRuntime;
 
-use super::recall::is_recall;
+use super::missed_losses::is_recall;
 use super::{Origin, Shard, is_urgent};
 use crate::env::{Clock, Env, give_way};
 use crate::raft::{TransferError, TransferReason};

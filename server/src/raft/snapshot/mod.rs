@@ -8,7 +8,7 @@
 mod format;
 mod pace;
 mod receive;
-mod turns;
+mod stagger;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -25,7 +25,7 @@ pub(crate) use format::Owner;
 pub(crate) use format::SnapshotError;
 use format::{FileReader, FileWriter};
 pub(crate) use receive::{Received, Receiving};
-pub(crate) use turns::Turns;
+pub(crate) use stagger::Turns;
 
 use super::convert;
 use super::types::{LeaderId, LogId, Membership, RaftTypes, SnapshotMeta};
@@ -311,7 +311,7 @@ impl<E: Env> Builder<E> {
         snapshots.logged.set(0);
         let encoder = snapshot::Encoder::new(state);
         let turns =
-            snapshots.turns.get().filter(|_| state.size() >= turns::STATE_SIZE_MIN).cloned();
+            snapshots.turns.get().filter(|_| state.size() >= stagger::STATE_SIZE_MIN).cloned();
         Self { snapshots, meta, digest: state.digest(), encoder, turns }
     }
 }

@@ -22,8 +22,8 @@ use crate::env::{Clock, Env, give_way, within};
 use crate::lease::Due;
 use crate::raft::Leadership;
 use crate::shard::Shard;
-use crate::shard::attend::Silent;
 use crate::shard::fair::Queue;
+use crate::shard::silent_leases::Silent;
 use crate::shard::slot::Slot;
 
 /// The most blockers of one key that a request removes from its way.

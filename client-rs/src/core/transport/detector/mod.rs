@@ -16,7 +16,7 @@
 //! | a keepalive fails repeatedly | | connect to a further node | `dial` |
 //! | only one node is connected | | open a spare connection, unless there is a storm | |
 //! | a request had to take a detour | | open the direct connection, unless there is a storm | |
-//! | a keepalive has a third of its TTL left, and has not reached its host | | connect anew to each silent node in turn, ever more often | `hurry` |
+//! | a keepalive has a third of its TTL left, and has not reached its host | | connect anew to each silent node in turn, ever more often | `urgent_renewals` |
 //!
 //! A *storm* follows the loss of a node, which thousands of clients notice at once. Their handshakes would
 //! delay the election and each other's keepalives, so for a random time each opens only what it must.
@@ -26,10 +26,10 @@
 
 mod dial;
 mod health;
-mod hurry;
 mod rtt;
 mod search;
 mod silence;
+mod urgent_renewals;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -38,9 +38,9 @@ use leasehold_protocol::ids::ShardId;
 use self::dial::Storm;
 use self::health::Health;
 pub(super) use self::health::Standing;
-pub(super) use self::hurry::Urgency;
 use self::rtt::RttEstimator;
 use self::search::Search;
+pub(super) use self::urgent_renewals::Urgency;
 use super::conn::Lane;
 use super::conns::Conns;
 use super::nodes::{Nodes, Target};

@@ -15,7 +15,7 @@ use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::unconstrained;
 
-use super::rescue::lock;
+use super::blocked_worker::lock;
 use super::{Engine, shielded};
 
 /// So many calls take a few milliseconds.
