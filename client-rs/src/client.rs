@@ -17,13 +17,13 @@ use crate::clock::BootTime;
 use crate::config::Config;
 use crate::core::{CallId, CallRequest, Core, OpId};
 use crate::election::Election;
-use crate::engine::shielded;
 use crate::engine::worker::Worker;
 use crate::engine::{Engine, dial};
-use crate::error::{Error, Failure, unexpected_reply};
+use crate::error::{Error, Failure, runtime_ended, unexpected_reply};
 use crate::lock::millis;
 use crate::metrics::Metrics;
 use crate::session::{Session, SessionBuilder};
+use crate::shield::shielded;
 use crate::threads::{self, ThreadId};
 use crate::timer;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
@@ -438,11 +438,6 @@ impl Drop for Interest<'_> {
     fn drop(&mut self) {
         drop(self.engine.enter(|inner, _| inner.forget_call(self.call)));
     }
-}
-
-/// The error after the runtime of the client's tasks has ended.
-pub(crate) fn runtime_ended() -> Failure {
-    Failure::new(ErrorCode::DEADLINE, "the runtime of this client has ended")
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], Failure> {

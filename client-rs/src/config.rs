@@ -14,11 +14,9 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{AUTH_LEN_MAX, LABEL_LEN_MAX};
 
 use self::scheduling::Scheduling;
-use crate::core::Timing;
+use crate::core::{TARGETS_MAX, Timing};
+use crate::credentials::Credentials;
 use crate::error::{Error, Failure, invalid_config};
-
-/// Maximum number of endpoints and nodes that a client remembers.
-pub(crate) const TARGETS_MAX: usize = 64;
 
 /// What may stand after the question mark of an address.
 const OPTIONS: &str = if cfg!(feature = "__tls") {
@@ -63,35 +61,6 @@ pub(crate) struct TlsFiles {
     pub(crate) ca: Option<PathBuf>,
     /// The client's own certificate, and its key.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
-}
-
-/// What the client knows and others must not. Each is empty if it was not given.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Credentials {
-    /// The cluster secret, which operators' requests prove.
-    pub(crate) secret: Vec<u8>,
-    /// The access token, which shows a node who the client is.
-    pub(crate) token: Vec<u8>,
-}
-
-impl Credentials {
-    /// Adds to a node's refusal of the secret what may be the cause in the secret's file.
-    pub(crate) fn explain(&self, mut why: Failure) -> Failure {
-        if why.code == ErrorCode::AUTH_FAILED
-            && let Some(doubt) = secret::doubt(&self.secret)
-        {
-            why.message = format!("{} Its file {doubt}.", why.message);
-        }
-        why
-    }
-}
-
-impl fmt::Debug for Credentials {
-    /// Says only what was given.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let given = |bytes: &[u8]| if bytes.is_empty() { "none" } else { "given" };
-        write!(f, "secret: {}, token: {}", given(&self.secret), given(&self.token))
-    }
 }
 
 impl Config {

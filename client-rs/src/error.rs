@@ -220,6 +220,11 @@ pub(crate) fn unexpected_reply() -> Failure {
     Failure::new(ErrorCode::OUTCOME_UNKNOWN, "the reply does not match the request")
 }
 
+/// The error after the runtime of the client's tasks has ended.
+pub(crate) fn runtime_ended() -> Failure {
+    Failure::new(ErrorCode::DEADLINE, "the runtime of this client has ended")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

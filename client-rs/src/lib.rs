@@ -74,6 +74,7 @@ mod client;
 mod clock;
 mod config;
 mod core;
+mod credentials;
 mod deprecated;
 pub mod election;
 mod engine;
@@ -91,6 +92,7 @@ pub mod process_guard;
 #[doc(hidden)]
 pub mod sans_io;
 mod session;
+mod shield;
 mod stream;
 pub mod testing;
 mod threads;

@@ -5,9 +5,9 @@ mod lease_state;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{ClientInner, random_secret, runtime_ended};
+use crate::client::{ClientInner, random_secret};
 use crate::core::{PoolKind, SessionId};
-use crate::error::Error;
+use crate::error::{Error, runtime_ended};
 use crate::lock::{LockAllRequest, LockEachRequest, LockRequest, millis};
 
 /// The TTL unless another is set.

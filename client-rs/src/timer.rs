@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::task::coop::unconstrained;
 
 use crate::clock::{BootTime, sleep_for};
-use crate::engine::shielded;
+use crate::shield::shielded;
 use crate::threads::{self, Place};
 
 /// A helper without timers stays this long, because a task that it has woken usually sets another one.

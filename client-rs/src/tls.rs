@@ -26,8 +26,8 @@ use tokio_rustls::rustls::{
 
 use self::fork::without_fork;
 use crate::config::{Config, TlsFiles, anchored};
-use crate::engine::shielded;
 use crate::error::{Error, Failure, invalid_config};
+use crate::shield::shielded;
 
 /// Number of digits of a cluster's id.
 const ID_LEN: usize = 32;

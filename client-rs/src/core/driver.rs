@@ -7,7 +7,7 @@ use super::exchange::Tag;
 use super::transport::Transport;
 use super::{ConnId, Core, Greeting, StreamState};
 use crate::clock::BootTime;
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 impl Core {

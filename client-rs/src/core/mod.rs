@@ -101,10 +101,10 @@ pub(crate) use self::reports::LeaseReport;
 use self::session::Session;
 use self::table::Table;
 use self::timers::Timers;
-pub(crate) use self::transport::{ConnId, Greeting, Output, StreamState, Timing};
+pub(crate) use self::transport::{ConnId, Greeting, Output, StreamState, TARGETS_MAX, Timing};
 use self::transport::{ExchangeId, Transport};
 use crate::clock::BootTime;
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 /// Maximum number of acquires and holds of one client.

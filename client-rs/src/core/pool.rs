@@ -21,8 +21,8 @@ use super::lease::Lease;
 use super::limit::Limit;
 use super::session::Role;
 use super::{ClassId, Core, IdTable, Key, OpId, SessionId, Timer};
-use crate::LeaseState;
 use crate::clock::BootTime;
+use crate::core::lease_state::LeaseState;
 use crate::error::Failure;
 
 /// The maximum number of keys per member, with room for releases that are not confirmed yet.

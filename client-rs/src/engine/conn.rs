@@ -15,9 +15,10 @@ use tokio::time::{sleep, timeout};
 use super::dial::{self, Greeted, Stream};
 use super::keyring::Keys;
 use super::write::{self, Outlet, Writers};
-use super::{Engine, Inner, shielded};
+use super::{Engine, Inner};
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
+use crate::shield::shielded;
 
 /// Number of bytes read at a time.
 const READ_LEN: usize = 32 * 1024;

@@ -15,8 +15,9 @@ use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::unconstrained;
 
+use super::Engine;
 use super::blocked_worker::lock;
-use super::{Engine, shielded};
+use crate::shield::shielded;
 
 /// So many calls take a few milliseconds.
 const CALLS_PER_TURN: usize = 1024;

@@ -13,9 +13,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
-use super::{Engine, shielded};
-use crate::config::{Config, CredentialFiles, Credentials, read_secret, read_token};
+use super::Engine;
+use crate::config::{Config, CredentialFiles, read_secret, read_token};
+use crate::credentials::Credentials;
 use crate::error::Error;
+use crate::shield::shielded;
 use crate::threads::Threads;
 #[cfg(feature = "__tls")]
 use crate::tls::Tls;

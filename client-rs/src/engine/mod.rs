@@ -48,15 +48,15 @@ use self::releases::Releases;
 use self::signal::Signal;
 use self::worker::Worker;
 use self::write::{Burst, Outlet};
-use crate::client::runtime_ended;
 use crate::clock::{BootTime, sleep_for};
 use crate::config::Config;
 use crate::core::watch::Item;
 use crate::core::{CallId, ConnId, Core, Event, Held, OpId, Output, SessionId, WatchId};
-use crate::error::{Error, Failure};
+use crate::error::{Error, Failure, runtime_ended};
 use crate::metrics::{HoldLog, Metrics};
 #[cfg(target_os = "linux")]
 use crate::process_guard::Reporter;
+use crate::shield::shielded;
 use crate::threads::Threads;
 
 /// How long the tasks continue after the last handle was dropped, to release what is still held.
@@ -458,12 +458,6 @@ impl Inner {
         deliveries.extend(lost.into_iter().map(Delivery::Changed).chain(farewells));
         deliveries
     }
-}
-
-/// Runs code that may call the program's own: wakers, and subscribers of the log. If that panics,
-/// the client continues.
-pub(crate) fn shielded(code: impl FnOnce()) {
-    let _ = catch_unwind(AssertUnwindSafe(code));
 }
 
 fn deliver(all: impl IntoIterator<Item = Delivery>) {

@@ -15,10 +15,10 @@ use super::guard::Guard;
 use super::queue::QueuePositions;
 use super::request::LockRequest;
 use super::standby::Standby;
-use crate::client::{ClientInner, runtime_ended};
+use crate::client::ClientInner;
 use crate::core::{Held, Key, OpId};
 use crate::engine::completions::Answer;
-use crate::error::{Error, Failure};
+use crate::error::{Error, Failure, runtime_ended};
 use crate::session::SessionInner;
 
 /// A request for a lock that is under way: a future of the guard. Dropping it cancels the request;

@@ -12,9 +12,9 @@ use leasehold_protocol::ids::{ClusterId, LeaseId, Mode, Number, Secret, Token};
 
 use super::acquiring::Interest;
 use super::guard::Guard;
-use crate::client::{Client, runtime_ended};
+use crate::client::Client;
 use crate::core::Passed;
-use crate::error::{Error, Failure};
+use crate::error::{Error, Failure, runtime_ended};
 
 /// First field of the text, with the version of its format.
 const FORM: &str = "leasehold-handover-1";

@@ -16,9 +16,9 @@ use leasehold_protocol::reply::KeyInfo;
 use tokio::sync::Notify;
 
 use super::monitor::HoldMonitor;
-use crate::client::{Client, ClientInner, runtime_ended};
+use crate::client::{Client, ClientInner};
 use crate::core::OpId;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, runtime_ended};
 use crate::keys::KeyState;
 use crate::watch::{Watch, WatchItem};
 

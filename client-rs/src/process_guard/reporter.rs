@@ -28,7 +28,7 @@ impl Reporter {
         let named = std::env::var(VARIABLE).ok().filter(|named| !named.is_empty())?;
         let Some(socket) = inherited(&named) else {
             let text = "names no usable socket: after a crash, locks pass on with the TTL";
-            crate::engine::shielded(|| tracing::warn!("{VARIABLE} {text}"));
+            crate::shield::shielded(|| tracing::warn!("{VARIABLE} {text}"));
             return None;
         };
         Some(Self { socket, destination: Destination::of(config) })

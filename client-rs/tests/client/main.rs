@@ -10,6 +10,7 @@ mod executors;
 mod group;
 mod hot_loop;
 mod interrupted;
+mod layers;
 mod min_hold;
 mod package;
 mod rotation;

@@ -13,8 +13,8 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Mode;
 
 use super::{Class, PoolKind};
-use crate::LeaseState;
 use crate::core::acquire::{AcquireRequest, Wait};
+use crate::core::lease_state::LeaseState;
 use crate::core::limit::Limit;
 use crate::core::line::Line;
 use crate::core::{ClassId, Core, Key, OpId, Options, SessionId};

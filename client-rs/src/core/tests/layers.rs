@@ -5,7 +5,7 @@ use std::path::Path;
 
 const ALLOWED: [&str; 8] = [
     "clock",
-    "config",
+    "credentials",
     "error",
     "core::id_table",
     "core::limit",

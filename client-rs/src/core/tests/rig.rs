@@ -23,7 +23,7 @@ use super::super::{
     Intent, LossCause, OpId, Options, Output, SessionId, Timing, Wait,
 };
 use crate::clock::BootTime;
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 pub(super) const TTL_MS: u64 = 10_000;

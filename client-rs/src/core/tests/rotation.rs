@@ -7,7 +7,7 @@ use leasehold_protocol::outcome::Outcome;
 
 use super::super::Wait;
 use super::rig::*;
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 
 const CANCELLED: Outcome = Outcome::Cancelled { revision: Revision(2) };
 

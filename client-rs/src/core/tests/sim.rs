@@ -32,7 +32,7 @@ use super::super::{
 };
 use super::rig::{frame, further, ms, requests, wire_decoder};
 use crate::clock::BootTime;
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 const CLIENTS: usize = 4;

@@ -18,7 +18,7 @@ use super::nodes::Target;
 use super::route::Choice;
 use super::{ConnId, Event, Output, Task, Timer, Transport, retry};
 use crate::clock::BootTime;
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 /// A handshake that the driver has made itself, to choose among the addresses of a name.

@@ -44,7 +44,6 @@ use leasehold_protocol::reply::Reply;
 
 use self::backlog::{Queue, QueueKey};
 use self::cluster::Connecting;
-#[cfg(test)]
 pub(crate) use self::cluster::GONE_AFTER;
 pub(crate) use self::conn::StreamState;
 pub(crate) use self::connect::Greeting;
@@ -56,12 +55,14 @@ pub(crate) use self::exchange::{Class, Exchange};
 use self::exchanges::Exchanges;
 use self::first_attempts::FirstAttempt;
 use self::nodes::Nodes;
+#[cfg(test)]
+pub(crate) use self::nodes::TARGETS_MAX;
 pub(crate) use self::retry::{Retry, keeps_out};
 use crate::clock::BootTime;
-use crate::config::Credentials;
 use crate::core::id_table::{Id, IdTable, ids};
 use crate::core::rng::{Jitter, Rng};
 use crate::core::timers::Timers;
+use crate::credentials::Credentials;
 use crate::error::{ErrorCode, Failure};
 
 /// A timer that runs later than this shows that the process was paused.

@@ -9,8 +9,10 @@ use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::reply::{NodeAddress, ServerHello};
 
 use crate::clock::BootTime;
-use crate::config::TARGETS_MAX;
 use crate::core::rng::Rng;
+
+/// Maximum number of endpoints and nodes that a client remembers.
+pub(crate) const TARGETS_MAX: usize = 64;
 
 /// Identifies one of the known addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

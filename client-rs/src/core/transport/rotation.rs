@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::conn::{Conn, Role};
 use super::exchange::{Exchange, State};
 use super::{ConnId, Timer, Transport};
-use crate::config::Credentials;
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 /// How often retired connections are checked. They count against the client's quota.

@@ -17,8 +17,8 @@ use leasehold_protocol::reply::{
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 
 use crate::clock::BootTime;
-use crate::config::Credentials;
 use crate::core::transport::{Answer, Class, ConnId, Event, Exchange, Output, Timing, Transport};
+use crate::credentials::Credentials;
 use crate::error::Failure;
 
 pub(super) const SHARD: ShardId = ShardId(0);
