@@ -133,7 +133,7 @@ class Containers(WithPodman):
         doctor = ["exec", PODS[1], "leaseholdd", "doctor"]
         until("all is well", lambda: self.podman(*doctor, code=None).count("the same secret") == 3)
 
-        # A lost volume, as docs/operate/kubernetes-changes.md handles it.
+        # A lost volume, as docs/operate/kubernetes.md#change-a-cluster-on-kubernetes handles it.
         self.delete_pod(PODS[2])
         shutil.rmtree(self.home / PODS[2])
         self.start_pod(PODS[2])

@@ -18,7 +18,7 @@ LAST, LAST_IMAGE = "e9399314", "localhost/leasehold:last"
 APP_IMAGE = "localhost/scheduler:1"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
-INSTALL, CHANGES, RECIPES = "operate/kubernetes", "operate/kubernetes-changes", "recipes/kubernetes"
+PAGE, RECIPES = "operate/kubernetes", "recipes/kubernetes"
 
 
 def manual(page, heading, block=0):
@@ -123,7 +123,7 @@ class RealKubernetes(WithPodman):
     def test_restores(self):
         self.create_namespace()
         tenants = "--tenant first --tenant second --tenant third --tenant"
-        self.assertIn("I hold the lock", self.shell(manual(INSTALL, "Install").replace("--tenant", tenants)))
+        self.assertIn("I hold the lock", self.shell(manual(PAGE, "Install").replace("--tenant", tenants)))
         self.forwarded("leaseholdd tenant apply --dir leasehold --from-env")
         for tenant, has_survivor in [("first", True), ("second", False)]:
             with self.subTest(has_survivor=has_survivor):
@@ -138,9 +138,9 @@ class RealKubernetes(WithPodman):
 
     def test_pods_that_lose_their_data(self):
         self.create_namespace()
-        install = manual(INSTALL, "Install").replace("--set ", "--set storage.kind=emptyDir,")
+        install = manual(PAGE, "Install").replace("--set ", "--set storage.kind=emptyDir,")
         self.assertIn("I hold the lock", self.shell(install))
-        self.start_holder(manual(INSTALL, "Connect an application"))
+        self.start_holder(manual(PAGE, "Connect an application"))
         for generation in range(1, 4):
             self.step(self.drain)
             self.assertIn(f"{generation}003", self.ops("member list"))
@@ -154,7 +154,7 @@ class RealKubernetes(WithPodman):
             self.upgrade_to_what_cannot_run,
         ]:
             self.step(action)
-        self.shell(manual(CHANGES, "Uninstall"))
+        self.shell(manual(PAGE, "Uninstall"))
         self.assertEqual(self.kubectl("get pvc,secret,sts -o name"), "")
         self.start_again()
         for action in [self.install_as_a_subchart, self.await_a_backup, self.lose_a_machine]:
@@ -177,8 +177,8 @@ class RealKubernetes(WithPodman):
             f" --set image={LAST_IMAGE} --wait"
         )
         self.ops("end-quarantine --timeout 4m")
-        self.start_holder(manual(INSTALL, "Connect an application").replace(IMAGE, LAST_IMAGE))
-        self.shell(manual(CHANGES, "Roll out a change"))
+        self.start_holder(manual(PAGE, "Connect an application").replace(IMAGE, LAST_IMAGE))
+        self.shell(manual(PAGE, "Roll out a change"))
         self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.pods()}, {IMAGE})
 
     def run_init_again(self):
@@ -190,7 +190,7 @@ class RealKubernetes(WithPodman):
         self.assertEqual(self.kubectl("get secret/leasehold -o jsonpath={.data}"), before)
 
     def grow_and_roll_back(self):
-        self.shell(manual(CHANGES, "Add a node"))
+        self.shell(manual(PAGE, "Add a node"))
         self.kubectl("wait pod/leasehold-3 --for=condition=Ready")
         self.assertIn("`members` is not set", self.upgrade(f"--set image={IMAGE}", code=1))
         keeping = "--reset-then-reuse-values"
@@ -224,7 +224,7 @@ class RealKubernetes(WithPodman):
         self.shell("leaseholdd init --kubernetes locks --tenant reports; mkdir -p parent/charts")
         with (self.home / "leasehold/nodes/all/config.toml").open("a") as config:
             config.write('backup-to = "s3://backups/locks"\nbackup-every-s = 60\n')
-        self.shell(f"leaseholdd kubernetes --dir leasehold; {manual(INSTALL, 'Install').splitlines()[1]}")
+        self.shell(f"leaseholdd kubernetes --dir leasehold; {manual(PAGE, 'Install').splitlines()[1]}")
         shutil.copy(built("leasehold-*.tgz"), self.home / "parent/charts")
         dependency = "{name: leasehold, version: '*', condition: leasehold.enabled}"
         chart = f"{{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{dependency}]}}"
@@ -238,7 +238,7 @@ class RealKubernetes(WithPodman):
         self.ops("end-quarantine --timeout 4m")
         self.assertEqual(self.kubectl("exec leasehold-0 -- id -u").strip(), "1000680000")
         limited = "resources: { limits: { memory: 64Mi } }\n      envFrom:"
-        self.start_holder(manual(INSTALL, "Connect an application").replace("envFrom:", limited))
+        self.start_holder(manual(PAGE, "Connect an application").replace("envFrom:", limited))
 
     def start_store(self):
         (self.home / "store/backups").mkdir(parents=True)
@@ -264,16 +264,16 @@ class RealKubernetes(WithPodman):
         machine = pod["spec"]["nodeName"]
         self.cluster.cut_power(machine)
         self.kubectl(f"wait node/{machine} --for=condition=Ready=Unknown --timeout=2m")
-        self.shell(manual(CHANGES, "Give up a dead machine").replace("MACHINE", machine))
+        self.shell(manual(PAGE, "Give up a dead machine").replace("MACHINE", machine))
         until("no pod is left there", lambda: machine not in self.kubectl("get pods -o wide"), 120)
         self.kubectl("wait deploy/leasehold-ops --for=condition=Available --timeout=2m")
         self.assert_healthy([1, 2, 3])
 
     def reinstall_without_volumes(self):
         """Nothing that the installation brings along may end the quarantine."""
-        helm = next(line for line in manual(INSTALL, "Install").splitlines() if line.startswith("helm"))
+        helm = next(line for line in manual(PAGE, "Install").splitlines() if line.startswith("helm"))
         self.kubectl("delete pod/holder")
-        self.start_holder(manual(INSTALL, "Connect an application").replace("--,", "--ttl=60s, --,"))
+        self.start_holder(manual(PAGE, "Connect an application").replace("--,", "--ttl=60s, --,"))
         self.shell("helm -n locks uninstall leasehold")
         self.lose_all_volumes(then=helm)
 
@@ -287,7 +287,7 @@ class RealKubernetes(WithPodman):
         )
         self.kubectl("apply -f -", input=manifest)
         self.kubectl("wait sts/leasehold --for=jsonpath={.status.readyReplicas}=3 --timeout=3m")
-        pod = manual(INSTALL, "Connect an application").replace(IMAGE, OLD_IMAGE)
+        pod = manual(PAGE, "Connect an application").replace(IMAGE, OLD_IMAGE)
         pod = re.sub(r".*envFrom.*\n", "", pod).replace("leasehold-client-reports", "old")
         sourced = """[bash, -c, '. /etc/leasehold/env && exec "$@"', bash, leasehold,"""
         self.start_holder(pod.replace("[leasehold,", sourced))
@@ -297,8 +297,8 @@ class RealKubernetes(WithPodman):
 
     def install(self):
         self.create_namespace()
-        self.assertIn("I hold the lock", self.shell(manual(INSTALL, "Install")))
-        self.start_holder(manual(INSTALL, "Connect an application").replace("--,", "--ttl=60s, --,"))
+        self.assertIn("I hold the lock", self.shell(manual(PAGE, "Install")))
+        self.start_holder(manual(PAGE, "Connect an application").replace("--,", "--ttl=60s, --,"))
 
     def lose_all_volumes(self, then="true"):
         self.kubectl(f"delete pvc,pod -l {NODES}")
@@ -313,7 +313,7 @@ class RealKubernetes(WithPodman):
         until("the holder knows of its loss", lambda: is_refused() and not self.holds())
         self.ops("end-quarantine")
         self.kubectl("delete pod/holder")
-        self.start_holder(manual(INSTALL, "Connect an application"))
+        self.start_holder(manual(PAGE, "Connect an application"))
 
     def drain(self):
         """As quickly as the budget allows. Pods without a node stay, since the holder is one."""
@@ -324,11 +324,11 @@ class RealKubernetes(WithPodman):
         self.assert_healthy([1, 2, 3])
 
     def grow_and_upgrade(self):
-        add = manual(CHANGES, "Add a node")
+        add = manual(PAGE, "Add a node")
         self.shell(add)
         self.shell(add.replace("add 4 --peer leasehold-3", "add 5 --peer leasehold-4"))
         before = {pod["metadata"]["uid"] for pod in self.pods()}
-        self.shell(manual(CHANGES, "Roll out a change").replace("--set ", "--set gateway.enabled=true,"))
+        self.shell(manual(PAGE, "Roll out a change").replace("--set ", "--set gateway.enabled=true,"))
         self.assertEqual(len({pod["metadata"]["uid"] for pod in self.pods()} - before), 5)
         self.assert_healthy([1, 2, 3, 4, 5])
         self.kubectl("wait deploy/leasehold-gateway --for=condition=Available")
@@ -336,7 +336,7 @@ class RealKubernetes(WithPodman):
     def lose_one_volume(self):
         self.kubectl("delete pvc/data-leasehold-2 pod/leasehold-2")
         until("it is refused", lambda: "foreign_disk" in self.kubectl("logs leasehold-2", code=None))
-        self.shell(manual(CHANGES, "Replace a lost volume"))
+        self.shell(manual(PAGE, "Replace a lost volume"))
         self.assert_healthy([1, 2, 4, 5, 6])
 
     def run_the_recipes_and_renew_certificates(self):
@@ -353,7 +353,7 @@ class RealKubernetes(WithPodman):
             return re.search(r"^leasehold_certificate_expires_seconds\S* (\S+)", page, re.MULTILINE)[1]
 
         before, old_expiry = processes(), expiry("leasehold-0")
-        self.shell(manual(CHANGES, "Renew certificates"))
+        self.shell(manual(PAGE, "Renew certificates"))
         self.run_the_recipes()
         until("all use it", lambda: old_expiry not in {expiry(f"leasehold-{n}") for n in range(5)}, 150)
         self.assertEqual(processes(), before)
@@ -417,7 +417,7 @@ class RealKubernetes(WithPodman):
 
     def forwarded(self, script, **options):
         """Runs commands as the operator, through a forwarded port."""
-        connect = manual(CHANGES, "Use the cluster from your machine").splitlines()[:2]
+        connect = manual(PAGE, "Use the cluster from your machine").splitlines()[:2]
         return self.shell(until_its_end("\n".join([*connect, script])), **options)
 
     def token(self):

@@ -237,7 +237,7 @@ pub const KEYS: &[Key] = &[
         summary: "File that lists the clients and the keys that each may use",
         details: "With a [permissions file](../operate/access.md), every client must present an \
             access token or a certificate. Use the same file on every node. Once the cluster has a \
-            [policy](../operate/policy.md), the key must stay, but the file's contents are ignored.",
+            [policy](../operate/access.md#the-access-policy), the key must stay, but the file's contents are ignored.",
         put: put!(cluster.permissions = |text| path(text).map(Some)),
     },
     Key {
@@ -597,7 +597,7 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "as for secret-file, with at least 32 bytes",
         summary: "File with an access token that this node accepts as an administrator's",
-        details: "Use this to [get back in](../operate/policy.md#get-back-in) if no administrator's \
+        details: "Use this to [get back in](../operate/access.md#get-back-in) if no administrator's \
             credential is left, and remove it afterwards.",
         put: put!(process.rescue_token_file = |text| path(text).map(Some)),
     },

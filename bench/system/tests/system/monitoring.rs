@@ -354,8 +354,9 @@ fn dashboard_and_alerts_use_metrics_that_exist() {
 
 #[test]
 fn the_dashboard_has_every_metric_that_explains_latency() {
-    let (page, queries) = (read("docs/operate/latency.md"), queries().join("\n"));
-    let table = page.lines().filter(|line| line.starts_with('|'));
+    let (page, queries) = (read("docs/operate/tune.md"), queries().join("\n"));
+    let section = page.split("\n## ").find(|text| text.starts_with("Why was this acquire slow?"));
+    let table = section.expect("the page has it").lines().filter(|line| line.starts_with('|'));
     let named: Vec<_> = table
         .flat_map(|line| line.split('`'))
         .filter(|word| word.starts_with("leasehold_"))

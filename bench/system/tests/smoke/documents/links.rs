@@ -57,12 +57,22 @@ fn citations_lead_to_pages_and_headings() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// Released programs and their service files send users to these places, so none may vanish.
+#[test]
+fn paths_that_releases_print_lead_to_pages_and_headings() {
+    let from = documents::root().join("README.md");
+    let printed = include_str!("printed-paths.txt").lines();
+    let broken: Vec<_> = printed.filter(|path| !resolves(&from, path)).collect();
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
 #[test]
 fn every_page_is_in_the_book() {
     let (summary, others): (Vec<_>, Vec<_>) =
         super::documents().into_iter().partition(|page| page.path == "docs/SUMMARY.md");
     let listed = summary[0].links();
-    let pages = others.iter().filter_map(|page| page.path.strip_prefix("docs/"));
+    let current = others.iter().filter(|page| !page.text.starts_with("This page has moved"));
+    let pages = current.filter_map(|page| page.path.strip_prefix("docs/"));
     let missing: Vec<_> = pages.filter(|page| !listed.iter().any(|link| link == page)).collect();
     assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
 }
