@@ -5,18 +5,16 @@ pub(crate) mod cpus;
 mod environment;
 mod scheduling;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use leasehold_input::{address, file, secret, show};
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{AUTH_LEN_MAX, LABEL_LEN_MAX};
 
 use self::scheduling::Scheduling;
 use crate::core::{TARGETS_MAX, Timing};
 use crate::credentials::Credentials;
-use crate::error::{Error, Failure, invalid_config};
+use crate::error::{Error, invalid_config};
 
 /// What may stand after the question mark of an address.
 const OPTIONS: &str = if cfg!(feature = "__tls") {

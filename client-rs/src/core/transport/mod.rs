@@ -44,6 +44,7 @@ use leasehold_protocol::reply::Reply;
 
 use self::backlog::{Queue, QueueKey};
 use self::cluster::Connecting;
+#[cfg(test)]
 pub(crate) use self::cluster::GONE_AFTER;
 pub(crate) use self::conn::StreamState;
 pub(crate) use self::connect::Greeting;
@@ -55,7 +56,6 @@ pub(crate) use self::exchange::{Class, Exchange};
 use self::exchanges::Exchanges;
 use self::first_attempts::FirstAttempt;
 use self::nodes::Nodes;
-#[cfg(test)]
 pub(crate) use self::nodes::TARGETS_MAX;
 pub(crate) use self::retry::{Retry, keeps_out};
 use crate::clock::BootTime;
