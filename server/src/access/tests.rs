@@ -1,5 +1,5 @@
 //! The file, the credentials and the check of requests. Names of vulnerabilities of other systems
-//! stand where a test shows that Leasehold does not have them; `docs/contributing/TESTING.md` lists them all.
+//! stand where a test shows that Leasehold does not have them; `docs/contributing/BUG_REPORTS.md` lists them all.
 
 use leasehold_core::State;
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
