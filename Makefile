@@ -1,4 +1,4 @@
-# Run `make` to list the targets.
+# Run `make` to list the usual targets, and `make help-all` to list all.
 
 CARGO ?= cargo
 T ?= 15m
@@ -28,7 +28,13 @@ announce = @[ -e $(1) ] || echo 'The first build takes about $(2) minutes on two
 # Only targets with a slash in their name are files.
 .PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' Makefile)
 
+USUAL_TARGETS = demo test dev install build verify fix docs sim bench dist clean
+
 help:
+	@for target in $(USUAL_TARGETS); do sed -n "s/^\($$target\):.*## /  \1\t/p" Makefile; done | expand -t 11
+	@printf '\n`make help-all` also lists the slower tests, the searches for faults, and the other measurements.\n'
+
+help-all:
 	@sed -n -e 's/^### \(.*\)/\n\1/p' -e 's/^\([a-z0-9-]*\):.*## /  \1\t/p' Makefile | tail -n +2 | expand -t 19
 
 ### Start here
@@ -254,23 +260,22 @@ bench-c:
 	$(call c-program,bench-holders,bench/src/network/takeover/holders.c)
 	$(call c-program,bench-gateway,-DTTL_MS=15000 -DLOCK_DELAY_MS=0 client-c/examples/gateway.c)
 
-# Each comparison's command of `bench`, and the options with which it rewrites its section of the page
-# unless ARGS is set.
+figures: bench-programs ## Measures all tables of the benchmark page anew, or ONLY=TEXT; needs root, protoc and `make peers`.
+	BENCH=target/release/bench $(MAKE) shipped
+	PATH="$(abspath $(PEERS))/bin:$$PATH" LEASEHOLD_BIN_DIR=$(CURDIR)/target/nodes bench/figures.sh $(ONLY)
+
+# The command of `bench` for each comparison.
 WHAT = load
-PAGE = --page docs/reference/benchmarks.md
 command.load = compare --json target/compare.json
-options.load = --cases 1,rare,256-on-8,256-on-256,one-key --rounds 3 --attempts 3 $(PAGE)
 command.storage = storage --json target/storage.json
-options.storage = --attempts 3 $(PAGE)
 command.sick = sick --json target/sick.json
-options.sick = $(PAGE)
 command.network = network --json target/network.json
 command.takeover = takeover silent
 
-compare: ## Measures WHAT=load, storage, sick, network or takeover beside the peers; needs protoc, and mostly root.
+compare: ## Measures WHAT=load, storage, sick, network or takeover beside the peers, with ARGS; needs protoc, and mostly root.
 	$(if $(command.$(WHAT)),,$(error WHAT is '$(WHAT)'; it must be load, storage, sick, network or takeover))
 	$(MAKE) bench-programs
-	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench $(command.$(WHAT)) $(or $(ARGS),$(options.$(WHAT)))
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench $(command.$(WHAT)) $(ARGS)
 
 takeover: release bench-c ## Measures the take-over by the C example under `leasehold guard`.
 	target/release/bench takeover $(ARGS)

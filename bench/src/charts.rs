@@ -8,10 +8,10 @@ use std::path::Path;
 use clap::ValueEnum as _;
 use serde::Deserialize;
 
-use crate::compare::{Case, Comparison, RATES, System};
+use crate::compare::{Case, Comparison, System};
 use crate::failover;
 use crate::network::sick;
-use crate::svg::{BLUE, Bar, GREEN, GREY, ORANGE, ROW, Svg, WIDTH};
+use crate::svg::{BLUE, Bar, GREEN, ORANGE, ROW, Svg, WIDTH};
 
 /// The replicated systems.
 const SYSTEMS: [(System, &str); 4] = [
@@ -34,7 +34,6 @@ pub fn draw(json: &str, dir: &Path) -> io::Result<Vec<&'static str>> {
     let results: Results = serde_json::from_str(json)?;
     let mut names = Vec::new();
     for (name, chart) in [
-        ("latency", results.comparison.as_ref().and_then(latency)),
         ("comparison", results.comparison.as_ref().and_then(comparison)),
         ("failover", results.failover.first().and_then(|(_, outcomes)| failover(outcomes))),
         ("sick-3", sickness::draw(&results.sick, 3)),
@@ -46,51 +45,6 @@ pub fn draw(json: &str, dir: &Path) -> io::Result<Vec<&'static str>> {
         names.push(name);
     }
     Ok(names)
-}
-
-fn latency(results: &Comparison) -> Option<String> {
-    let curve = |(system, colour): (System, &'static str)| {
-        let point = |rate| Some((rate, results.curve_ms(system, rate)?));
-        let points: Vec<_> = RATES.into_iter().filter_map(point).collect();
-        (!points.is_empty()).then_some((system.name(), colour, points))
-    };
-    let curves: Vec<_> = SYSTEMS.into_iter().filter_map(curve).collect();
-    if curves.len() < 2 {
-        return None;
-    }
-    // Both axes are logarithmic, and span whole powers of ten.
-    let powers = || curves.iter().flat_map(|it| &it.2).flat_map(|it| it.1).map(f64::log10);
-    let (low, high) = (powers().reduce(f64::min)?.floor(), powers().reduce(f64::max)?.ceil());
-    let y = |ms: f64| 240.0 - 200.0 * (ms.log10() - low) / (high - low);
-    let [first, .., last] = RATES;
-    let mut svg = Svg::default();
-    for (panel, quantile) in ["p50", "p99"].into_iter().enumerate() {
-        let left = panel as f64 * WIDTH / 2.0;
-        let x = |rate: f64| left + 50.0 + 280.0 * (rate / first).log(last / first);
-        svg.heading((left, ROW / 2.0), &format!("{quantile} of an acquire, ms"));
-        for ms in (low as i32..=high as i32).map(|power| 10_f64.powi(power)) {
-            svg.line((x(first), y(ms)), (x(last), y(ms)), GREY, 0.4);
-            svg.text((x(first) - 10.0, y(ms)), "end", GREY, &ms.to_string());
-        }
-        for rate in RATES {
-            svg.text((x(rate), 256.0), "middle", GREY, &(rate / 1e3).to_string());
-        }
-        svg.text((left + 190.0, 276.0), "middle", GREY, "thousand operations/s offered");
-        for (_, colour, points) in &curves {
-            let mut previous = None;
-            for point in points.iter().map(|(rate, ms)| (x(*rate), y(ms[panel]))) {
-                svg.line(previous.replace(point).unwrap_or(point), point, colour, 2.0);
-                svg.dot(point, colour);
-            }
-        }
-    }
-    for (index, (name, colour, _)) in curves.iter().enumerate() {
-        let x = 50.0 + 100.0 * index as f64;
-        svg.dot((x, 306.0), colour);
-        svg.text((x + 9.0, 306.0), "start", colour, name);
-    }
-    svg.text((WIDTH - 30.0, 306.0), "end", GREY, "A line ends at the last rate that was served.");
-    Some(svg.finish("Latency against offered load"))
 }
 
 fn comparison(results: &Comparison) -> Option<String> {

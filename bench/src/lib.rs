@@ -6,7 +6,6 @@ pub mod charts;
 pub mod compare;
 pub mod costs;
 pub mod failover;
-pub mod groups;
 pub mod growth;
 pub mod load;
 pub mod neighbours;

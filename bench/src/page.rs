@@ -157,15 +157,14 @@ fn conditions() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = read("/proc/sys/kernel/osrelease");
     format!(
-        "Measured on {} on {cores} cores of {}, Linux {}, with the data on {}.",
+        "Measured on {} on {cores} cores of {}, Linux {}.",
         output("date", &["+%F"]),
         processor.trim(),
         kernel.trim(),
-        output("findmnt", &["-no", "FSTYPE", "-T", &std::env::temp_dir().to_string_lossy()]),
     )
 }
 
-/// Returns the last line that a program prints. `findmnt` lists the visible mount last.
+/// Returns the last line that a program prints.
 fn output(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());

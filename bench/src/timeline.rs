@@ -8,7 +8,6 @@ use std::time::Duration;
 use leasehold_harness::cluster::Cluster;
 use serde::Serialize;
 
-use crate::growth::largest_memory;
 use crate::page::number;
 
 /// The state of the nodes at the end of one second.
@@ -63,4 +62,14 @@ pub fn summary(samples: &[Sample]) -> Option<String> {
         "The largest node had up to {first} in the first minute{last}. \
          A node wrote {snapshots} snapshots.\n"
     ))
+}
+
+/// Returns the highest value of a field in the processes' `/proc/PID/status`, in bytes.
+fn largest_memory(pids: &[u32], field: &str) -> io::Result<u64> {
+    pids.iter().try_fold(0, |largest: u64, pid| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB"));
+        let kib = value.and_then(|value| value.trim().parse::<u64>().ok());
+        Ok(largest.max(1_024 * kib.ok_or(io::ErrorKind::InvalidData)?))
+    })
 }

@@ -15,8 +15,6 @@ const SERVED_MIN: f64 = 0.97;
 const STEP: f64 = 1.25;
 /// The most steps that the sweep takes from its first rate.
 const STEPS_MAX: usize = 8;
-/// The offered rates of the latency curve, in operations per second.
-pub(crate) const RATES: [f64; 7] = [1e3, 2e3, 5e3, 10e3, 20e3, 50e3, 100e3];
 
 /// A load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -43,20 +41,12 @@ pub enum Case {
     OneKey,
     /// An open loop on 8 connections, at the highest rate with p99 under 20 ms.
     Sweep,
-    /// Open loops on 8 connections, at rising rates until one is not served.
-    Curve,
 }
 
 impl Case {
-    /// All but `Moderate`, `Steady` and `Sweep`, which the curve shows too.
-    pub(super) const USUAL: [Self; 6] = [
-        Self::Alone,
-        Self::Rare,
-        Self::FewConnections,
-        Self::ManyConnections,
-        Self::OneKey,
-        Self::Curve,
-    ];
+    /// The loads of a comparison that names none.
+    pub(super) const USUAL: [Self; 5] =
+        [Self::Alone, Self::Rare, Self::FewConnections, Self::ManyConnections, Self::OneKey];
 
     /// Returns the name for tables.
     pub const fn name(self) -> &'static str {
@@ -69,7 +59,6 @@ impl Case {
             Self::ManyConnections => "256 on 256 connections",
             Self::OneKey => "64 clients, one lock",
             Self::Sweep => "highest rate with p99 under 20 ms",
-            Self::Curve => "operations/s offered",
         }
     }
 
@@ -77,9 +66,7 @@ impl Case {
     pub const fn plan(self, run_ms: u64) -> Plan {
         let (connections, in_flight) = match self {
             Self::Alone | Self::Rare => (1, 1),
-            Self::Moderate | Self::Steady | Self::FewConnections | Self::Sweep | Self::Curve => {
-                (8, 32)
-            }
+            Self::Moderate | Self::Steady | Self::FewConnections | Self::Sweep => (8, 32),
             Self::ManyConnections => (256, 1),
             Self::OneKey => (8, 8),
         };
@@ -95,39 +82,27 @@ impl Case {
         }
     }
 
-    /// Returns one outcome, or one for each rate of the curve.
     pub(crate) fn run(
         self,
         load: impl Fn(Keys, Plan) -> io::Result<Outcome>,
         run_ms: u64,
-    ) -> io::Result<Vec<Outcome>> {
-        let plan = self.plan(match self {
-            Self::Curve => run_ms / 2,
-            Self::Rare => run_ms * 2,
-            _ => run_ms,
-        });
+    ) -> io::Result<Outcome> {
+        let plan = self.plan(if self == Self::Rare { run_ms * 2 } else { run_ms });
         let offer =
             |ops_per_s| load(Keys::Distinct, Plan { mode: Mode::Open { ops_per_s }, ..plan });
-        Ok(match self {
-            Self::Rare => vec![offer(40.0)?],
-            Self::Moderate => vec![offer(2_000.0)?],
-            Self::Steady => vec![offer(10_000.0)?],
-            Self::OneKey => vec![load(Keys::One, plan)?],
+        match self {
+            Self::Rare => offer(40.0),
+            Self::Moderate => offer(2_000.0),
+            Self::Steady => offer(10_000.0),
+            Self::OneKey => load(Keys::One, plan),
             Self::Sweep => {
                 let closed = load(Keys::Distinct, self.plan(run_ms / 4))?;
-                vec![sweep((closed.ops_per_s / STEP).max(100.0), offer, is_sustained)?]
+                sweep((closed.ops_per_s / STEP).max(100.0), offer, is_sustained)
             }
-            Self::Curve => {
-                let mut outcomes = Vec::new();
-                for rate in RATES {
-                    if outcomes.last().is_none_or(is_served) {
-                        outcomes.push(offer(rate)?);
-                    }
-                }
-                outcomes
+            Self::Alone | Self::FewConnections | Self::ManyConnections => {
+                load(Keys::Distinct, plan)
             }
-            _ => vec![load(Keys::Distinct, plan)?],
-        })
+        }
     }
 
     /// Returns whether systems are compared by their p50, and not by their rate.

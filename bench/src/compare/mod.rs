@@ -31,7 +31,7 @@ use leasehold_harness::process;
 
 pub(crate) use attempts::least_disturbed;
 pub use case::Case;
-pub(crate) use case::{RATES, is_served};
+pub(crate) use case::is_served;
 
 /// What to compare, and for how long.
 #[derive(Clone, Debug, Serialize, Deserialize, clap::Args)]
@@ -177,7 +177,7 @@ impl System {
     const fn runs(self, case: Case) -> bool {
         match case {
             Case::Rare => matches!(self, Self::Library | Self::Baseline | Self::Probe | Self::Etcd),
-            Case::Moderate | Case::Steady | Case::Sweep | Case::Curve => matches!(
+            Case::Moderate | Case::Steady | Case::Sweep => matches!(
                 self,
                 Self::Library
                     | Self::Baseline
@@ -350,15 +350,10 @@ pub fn run(spec: &Spec, options: Options) -> io::Result<Comparison> {
                 repeats.set(repeats.get() + 1);
             };
             for case in cases.iter().copied().filter(|case| system.runs(*case)) {
-                let outcomes = case.run(load, run_ms).map_err(|error| {
+                let outcome = case.run(load, run_ms).map_err(|error| {
                     io::Error::other(format!("{}, {}: {error}", system.name(), case.name()))
                 })?;
-                runs.extend(outcomes.into_iter().map(|outcome| Run {
-                    round,
-                    system,
-                    case,
-                    outcome,
-                }));
+                runs.push(Run { round, system, case, outcome });
             }
         }
     }

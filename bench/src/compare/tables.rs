@@ -2,9 +2,9 @@
 
 use std::fmt::{self, Write as _};
 
-use super::case::{RATES, is_served};
+use super::case::is_served;
 use super::{Case, Comparison, System};
-use crate::load::{Mode, Outcome};
+use crate::load::Outcome;
 use crate::page::{Spread, Table, number};
 use crate::probe::Parts;
 use crate::stats::Errors;
@@ -33,34 +33,6 @@ impl Comparison {
             .then(|| [ms(|it| it.acquire.p50_us), ms(|it| it.acquire.p99_us)])
     }
 
-    /// The same at one rate of the curve.
-    pub(crate) fn curve_ms(&self, system: System, ops_per_s: f64) -> Option<[f64; 2]> {
-        let mut outcomes = self.outcomes(system, Case::Curve);
-        outcomes.retain(|outcome| outcome.plan.mode == Mode::Open { ops_per_s });
-        self.latencies_ms(&outcomes)
-    }
-
-    /// The median of the sleeper's p99 at one rate of the curve.
-    fn sleeper_ms(&self, system: System, ops_per_s: f64) -> f64 {
-        let outcomes = self.outcomes(system, Case::Curve).into_iter();
-        let outcomes = outcomes.filter(|outcome| outcome.plan.mode == Mode::Open { ops_per_s });
-        Spread::of(outcomes.map(Outcome::sleeper_p99_ms)).median
-    }
-
-    fn curve(&self) -> Table {
-        let rates = RATES.map(number);
-        let corner = "p50 / p99 (sleeper) in ms, by operations/s offered";
-        let mut table = Table::new([corner].into_iter().chain(rates.iter().map(String::as_str)));
-        for system in self.options.systems.iter().filter(|system| system.runs(Case::Curve)) {
-            let cell = |rate| {
-                let [p50, p99] = self.curve_ms(*system, rate)?.map(number);
-                Some(format!("{p50} / {p99} ({})", number(self.sleeper_ms(*system, rate))))
-            };
-            table.row(system.name(), RATES.map(|rate| cell(rate).unwrap_or_default()));
-        }
-        table
-    }
-
     fn steal(&self) -> String {
         let highest = self.runs.iter().map(|run| run.outcome.steal_percent()).fold(0.0, f64::max);
         format!("Steal time: at most {highest:.1} %.")
@@ -68,7 +40,7 @@ impl Comparison {
 
     /// The speed of each other system relative to `ours`. Higher is faster in every column.
     fn ratios(&self, ours: System) -> Table {
-        let cases = || self.options.cases.iter().filter(|case| **case != Case::Curve);
+        let cases = || self.options.cases.iter();
         let suffix = |case: &Case| if case.compares_latency() { ", by p50" } else { "" };
         let headings: Vec<_> = cases().map(|case| [case.name(), suffix(case)].concat()).collect();
         let corner = format!("speed relative to {}", ours.name());
@@ -114,7 +86,7 @@ impl fmt::Display for Comparison {
             return writeln!(f, "{}\n{}", self.ratios(ours), self.steal());
         }
         for case in &self.options.cases {
-            writeln!(f, "{}", if *case == Case::Curve { self.curve() } else { self.table(*case) })?;
+            writeln!(f, "{}", self.table(*case))?;
         }
         if let Some(parts) = &self.parts {
             writeln!(f, "{}", disk_and_network(parts))?;

@@ -24,6 +24,7 @@ use crate::compare::peers::etcd::{
 };
 use crate::compare::peers::wait_ready;
 use crate::load::tasks::Locker as _;
+use crate::storage::Disks;
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -34,6 +35,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Etcd {
     processes: Vec<Process>,
     disks: Vec<LoopDisk>,
+    storage: Option<Disks>,
     network: Network,
     dir: TempDir,
 }
@@ -44,7 +46,10 @@ fn address(id: u64, port: u16) -> SocketAddr {
 
 impl Etcd {
     fn node_dir(&self, id: u64) -> PathBuf {
-        self.dir.path().join(format!("node{id}"))
+        match &self.storage {
+            Some(disks) => disks.dir(id as usize - 1),
+            None => self.dir.path().join(format!("node{id}")),
+        }
     }
 
     /// Runs `work` on a node's own host, with the node's address for clients.
@@ -80,6 +85,7 @@ impl Service for Etcd {
         let mut etcd = Self {
             processes: Vec::new(),
             disks: Vec::new(),
+            storage: setup.disks()?,
             network: Network::routed(ids().map(Host::Node).chain([CLIENT]), setup.layout)?,
             dir: tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?,
         };
@@ -87,7 +93,7 @@ impl Service for Etcd {
             ids().map(|id| (address(id, CLIENT_PORT), address(id, PEER_PORT))).collect();
         for (index, id) in ids().enumerate() {
             let dir = etcd.node_dir(id);
-            std::fs::create_dir(&dir)?;
+            std::fs::create_dir_all(&dir)?;
             if setup.loop_disks {
                 etcd.disks.push(LoopDisk::mount(&dir.join("data"))?);
             }

@@ -8,11 +8,13 @@ use leasehold_harness::network::{Host, Layout};
 use leasehold_harness::sickness::Sickness;
 use serde::Serialize;
 
-use super::holders::{self, Holders};
+use super::holders::Holders;
 use super::{CLIENT, CONNECTIONS, LeaderChanges, Measurement, Service, Setup, System};
+use crate::compare::is_served;
 use crate::load::tasks::{self, Keys, Threads};
 use crate::load::{self, Mode, Plan};
-use crate::page::{Table, number, thousands};
+use crate::page::{Spread, Table, number, thousands};
+use crate::storage::Kind;
 
 /// The time that a cycle may take on sick nodes before it delays another one.
 const SICK_CYCLE: Duration = Duration::from_secs(2);
@@ -38,6 +40,15 @@ pub struct Options {
     /// Give all nodes this sickness.
     #[arg(long, value_enum, value_name = "SICKNESS")]
     pub all_sick: Option<Sickness>,
+    /// The nodes' storage, instead of the temporary directory.
+    #[arg(long, value_enum)]
+    storage: Option<Kind>,
+    /// Give Leasehold encryption, certificates and permissions. etcd stays without them.
+    #[arg(long)]
+    tls: bool,
+    /// Number of rounds; each measures all combinations.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
+    pub rounds: u16,
     /// Duration of each run, in seconds.
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
@@ -122,7 +133,13 @@ pub fn run(case: Case, options: &Options, warm_up: Duration) -> io::Result<Outco
         warm_up_ms: warm_up.as_millis() as u64,
         run_ms: options.seconds * 1_000,
     };
-    let setup = Setup { nodes: case.nodes, layout: case.layout, loop_disks: false };
+    let setup = Setup {
+        nodes: case.nodes,
+        layout: case.layout,
+        loop_disks: false,
+        storage: options.storage,
+        is_secure: options.tls,
+    };
     case.system.measure(setup, &Run { case, plan })
 }
 
@@ -188,7 +205,7 @@ impl Case {
     }
 }
 
-/// Returns a table with a row for each outcome.
+/// Returns a table with a row for each case: the medians of its rounds, and the sums of their counts.
 pub fn table(outcomes: &[Outcome]) -> Table {
     let mut table = Table::new([
         "case",
@@ -200,21 +217,39 @@ pub fn table(outcomes: &[Outcome]) -> Table {
         "commit, round trips",
         "leader changes",
         "failed requests",
-        &format!("lost locks of {}", holders::LOCKS),
+        "lost locks",
     ]);
-    for Outcome { case, load, commit_round_trips, leader_changes, lost } in outcomes {
-        let cells = [
-            case.system.compared().name().to_owned(),
-            number(load.ops_per_s),
-            number(load.acquire.p50_us / 1e3),
-            number(load.acquire.p99_us / 1e3),
-            number(load.sleeper_p99_ms()),
-            number(commit_round_trips.unwrap_or(f64::NAN)),
-            leader_changes.to_string(),
-            thousands(load.errors.values().sum()),
-            lost.to_string(),
-        ];
-        table.row(case.name(), cells);
+    let name_of = |outcome: &Outcome| (outcome.case.name(), outcome.case.system);
+    let mut names = Vec::new();
+    for name in outcomes.iter().map(name_of) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    for name in names {
+        let rounds: Vec<_> = outcomes.iter().filter(|outcome| name_of(outcome) == name).collect();
+        table.row(name.0, cells(&rounds));
     }
     table
+}
+
+fn cells(rounds: &[&Outcome]) -> [String; 9] {
+    let median =
+        |figure: fn(&Outcome) -> f64| Spread::of(rounds.iter().copied().map(figure)).median;
+    let sum = |count: fn(&Outcome) -> u64| thousands(rounds.iter().copied().map(count).sum());
+    let served = rounds.iter().filter(|round| is_served(&round.load)).count();
+    // The latency of a growing backlog depends on the length of the run.
+    let latency =
+        |figure| number(if 2 * served > rounds.len() { median(figure) } else { f64::NAN });
+    [
+        rounds[0].case.system.compared().name().to_owned(),
+        number(median(|round| round.load.ops_per_s)),
+        latency(|round| round.load.acquire.p50_us / 1e3),
+        latency(|round| round.load.acquire.p99_us / 1e3),
+        number(median(|round| round.load.sleeper_p99_ms())),
+        latency(|round| round.commit_round_trips.unwrap_or(f64::NAN)),
+        sum(|round| round.leader_changes),
+        sum(|round| round.load.errors.values().sum()),
+        sum(|round| round.lost as u64),
+    ]
 }

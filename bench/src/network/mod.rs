@@ -18,6 +18,7 @@ use leasehold_harness::sickness::{Sick, Sickness};
 use serde::{Deserialize, Serialize};
 
 use crate::compare;
+use crate::storage::{Disks, Kind};
 use holders::Holder;
 
 /// The clients' host. In [`Layout::Zones`], it is in another zone than the first leader.
@@ -69,13 +70,22 @@ struct Setup {
     nodes: u64,
     layout: Layout,
     loop_disks: bool,
+    /// Other storage than the temporary directory.
+    storage: Option<Kind>,
+    /// Whether Leasehold has TLS and permissions. etcd never has.
+    is_secure: bool,
 }
 
 impl Setup {
-    fn spec(self) -> Spec {
-        let Self { nodes, layout, loop_disks } = self;
+    fn spec(self) -> io::Result<Spec> {
+        let Self { nodes, layout, loop_disks, .. } = self;
         let place = Place::Routed { clients: 2, layout };
-        Spec { nodes, place, loop_disks, ..Spec::with_default_timings() }
+        let spec = Spec { nodes, place, loop_disks, ..Spec::with_default_timings() };
+        if self.is_secure { spec.secure() } else { Ok(spec) }
+    }
+
+    fn disks(self) -> io::Result<Option<Disks>> {
+        self.storage.map(|kind| Disks::new(kind, self.nodes as usize)).transpose()
     }
 }
 

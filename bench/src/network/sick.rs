@@ -87,7 +87,13 @@ pub struct Outcome {
 /// Measures one case on a new cluster.
 pub fn run(case: Case, options: &Options, warm_up: Duration) -> io::Result<Outcome> {
     let loop_disks = case.sickness.needs_loop_disk();
-    let setup = Setup { nodes: case.nodes, layout: options.layout, loop_disks };
+    let setup = Setup {
+        nodes: case.nodes,
+        layout: options.layout,
+        loop_disks,
+        storage: None,
+        is_secure: false,
+    };
     case.system.measure(setup, &Run { case, options, warm_up })
 }
 

@@ -102,11 +102,10 @@ pub fn run(spec: &Spec, options: Options) -> io::Result<Results> {
             for &case in cases.iter().filter(|case| runs_on(system, **case)) {
                 let (began, before) = (Instant::now(), disks.writes()?);
                 let load = |keys, plan| least_disturbed(attempts, || running.run(keys, plan));
-                let outcomes = case.run(load, seconds * 1_000)?;
+                let outcome = case.run(load, seconds * 1_000)?;
                 let writes = disks.writes()?.zip(before).map(|(after, before)| after - before);
                 let writes_per_s = writes.map(|count| count as f64 / began.elapsed().as_secs_f64());
-                let run = |outcome| Run { kind, system, case, outcome, writes_per_s };
-                runs.extend(outcomes.into_iter().map(run));
+                runs.push(Run { kind, system, case, outcome, writes_per_s });
             }
         }
     }

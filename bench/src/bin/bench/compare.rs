@@ -8,7 +8,7 @@ use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::instructions::{self, Load};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
-use leasehold_bench::{growth, neighbours, scorecard, storage};
+use leasehold_bench::{neighbours, scorecard, storage};
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
@@ -61,34 +61,6 @@ pub(crate) fn run(spec: &Spec, mut options: Options, report: &mut Report) -> io:
         goal(report, run.outcome.errors.is_empty(), &text);
     }
     report.comparison = Some(comparison);
-    Ok(())
-}
-
-pub(crate) fn run_growth(
-    spec: &Spec,
-    sizes: &[usize],
-    rounds: u16,
-    seconds: u64,
-    report: &mut Report,
-) -> io::Result<()> {
-    for round in 0..usize::from(rounds) {
-        for sessions in sizes.iter().cycle().skip(round).take(sizes.len()) {
-            eprintln!("round {} of {rounds}: {sessions} sessions", round + 1);
-            let growth = growth::measure(spec.clone(), *sessions, seconds * 1_000)?;
-            let errors = growth.closed.errors.len() + growth.open.errors.len();
-            for (reached, text) in [
-                (growth.with_snapshots == 2, "snapshots during both loads (raise --seconds)"),
-                (growth.lost == 0, "no session is lost"),
-                (growth.elections == 0, "no election"),
-                (errors == 0, "no errors"),
-            ] {
-                goal(report, reached, &format!("{sessions} sessions: {text}"));
-            }
-            report.growth.push(growth);
-        }
-    }
-    let table = growth::table(sizes, &report.growth);
-    show(report, &table);
     Ok(())
 }
 

@@ -21,13 +21,13 @@ use leasehold_bench::costs::instructions::{self, Instructions};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::rounds::Series;
-use leasehold_bench::growth::{Growth, deaths, holders, renewals};
+use leasehold_bench::growth::{deaths, holders, renewals};
 use leasehold_bench::load::{Client, Mode, Outcome};
 use leasehold_bench::neighbours::{self, busy::Neighbour};
 use leasehold_bench::network::{latency, sick, takeover};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
-use leasehold_bench::{charts, groups, probe, scorecard, storage, timeline, train, watching};
+use leasehold_bench::{charts, probe, scorecard, storage, timeline, train, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
 use leasehold_harness::cluster::Spec;
@@ -128,18 +128,6 @@ enum Command {
     /// Compare two versions in many settings, crowds and events; `make scorecard` builds them. Needs root.
     /// Exits with 1 if a figure stays worse.
     Scorecard(scorecard::Options),
-    /// Measure load, memory and processor time beside many sessions with a lock each.
-    Growth {
-        /// Numbers of sessions. The others are compared with the first.
-        #[arg(long, value_delimiter = ',', default_value = "0,50000,500000")]
-        sessions: Vec<usize>,
-        /// Number of rounds; each measures all numbers, on new clusters.
-        #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
-        rounds: u16,
-        /// Duration of each load, in seconds. It must be long enough for a snapshot.
-        #[arg(long, default_value_t = 25)]
-        seconds: u64,
-    },
     /// Measure the processor time and the packets of a renewal, beside etcd.
     Renewals(renewals::Options),
     /// Measure a light user's latency while many sessions die, beside etcd. Exits with 1 if Leasehold
@@ -243,15 +231,6 @@ enum Command {
         #[command(subcommand)]
         failure: Option<moves::Failure>,
     },
-    /// Measure how partitions move when workers join, leave and crash.
-    Groups {
-        /// Number of joins and leaves.
-        #[arg(long, default_value_t = 25, value_parser = value_parser!(u32).range(1..))]
-        rounds: u32,
-    },
-    /// Be the worker that `groups` kills.
-    #[command(hide = true)]
-    Worker { endpoints: String },
     /// Kill the leader of many clients, which all turn to the other nodes. Exits with 1 if a session is
     /// lost, or if there is more than one election.
     Storm {
@@ -271,7 +250,6 @@ struct Report {
     comparison: Option<Comparison>,
     scorecard: Option<scorecard::Scorecard>,
     storage: Option<storage::Results>,
-    growth: Vec<Growth>,
     renewals: Vec<Series<renewals::Renewal>>,
     deaths: Vec<Series<deaths::Deaths>>,
     neighbours: Vec<Series<neighbours::Beside>>,
@@ -288,7 +266,6 @@ struct Report {
     storm: Option<Storm>,
     takeover: Option<Summary>,
     silent_takeover: Vec<takeover::Outcome>,
-    groups: Option<groups::Outcome>,
     watch: Vec<watching::Outcome>,
     missed_goals: Vec<String>,
     /// The tables, for the page.
@@ -344,7 +321,6 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             | Command::Hold { .. }
             | Command::Neighbour { .. }
             | Command::Send { .. }
-            | Command::Worker { .. }
     );
     if cfg!(debug_assertions) && measures {
         println!("WARNING: this is a debug build; its figures mean nothing");
@@ -361,9 +337,6 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             loads::run(cli, Mode::Closed { in_flight }, sender, seconds, report)
         }
         Command::Scorecard(ref options) => compare::run_scorecard(options, report),
-        Command::Growth { ref sessions, rounds, seconds } => {
-            compare::run_growth(&spec(cli, false)?, sessions, rounds, seconds, report)
-        }
         Command::Renewals(ref options) => compare::run_renewals(options.clone(), report),
         Command::Deaths(ref options) => compare::run_deaths(options.clone(), report),
         Command::Neighbours(ref options) => compare::run_neighbours(options.clone(), report),
@@ -383,8 +356,6 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
         Command::Takeover { rounds, failure: None } => {
             moves::run_takeover(spec(cli, false)?, rounds, report)
         }
-        Command::Groups { rounds } => moves::run_groups(spec(cli, false)?, rounds, report),
-        Command::Worker { ref endpoints } => groups::work_until_killed(endpoints),
         Command::Storm { clients, tls } => failover::run_storm(spec(cli, tls)?, clients, report),
         Command::Watch { rate, watchers, matched, seconds, tls } => {
             let plan = watching::Plan {

@@ -1,11 +1,11 @@
-//! The commands that measure how fast a lock moves to its next holder: `takeover` and `groups`.
+//! The command `takeover`: how fast a lock moves to its next holder.
 
 use std::io;
 
 use leasehold_bench::network::takeover::{self as silent, System};
 use leasehold_bench::page::{Table, number, thousands};
 use leasehold_bench::stats::Summary;
-use leasehold_bench::{groups, takeover};
+use leasehold_bench::takeover;
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
@@ -42,30 +42,6 @@ pub(crate) fn run_takeover(spec: Spec, rounds: u32, report: &mut Report) -> io::
     goal(report, times.p50_us < 10e3, "median take-over under 10 ms");
     goal(report, times.p99_us < 50e3, "p99 of take-overs under 50 ms");
     report.takeover = Some(times);
-    Ok(())
-}
-
-pub(crate) fn run_groups(spec: Spec, rounds: u32, report: &mut Report) -> io::Result<()> {
-    let outcome = groups::run(spec, rounds)?;
-    let groups::Outcome { orderly, moved_max, crash, steady_entries, large_join } = outcome;
-    let rows = [
-        ("Without an owner, in an orderly move", orderly),
-        ("`kill -9` until all have an owner", crash),
-        ("A join to 100 workers, until balanced", large_join),
-    ];
-    show(report, &table(&rows));
-    let counts = format!(
-        "A ninth worker moved at most {moved_max} of 256 partitions. The steady group wrote \
-         {steady_entries} log entries.\n"
-    );
-    show(report, &counts);
-    let crash_us_max = groups::TTL.as_secs_f64() * 1e6 + 500e3;
-    goal(report, orderly.p99_us < 20e3, "p99 of orderly moves under 20 ms");
-    goal(report, crash.max_us <= crash_us_max, "an owner within 500 ms after the TTL");
-    goal(report, moved_max <= 29, "a ninth worker moves at most 29 partitions");
-    goal(report, steady_entries == 0, "a steady group writes nothing");
-    goal(report, large_join.max_us <= 2e6, "a join to 100 workers settles within 2 s");
-    report.groups = Some(outcome);
     Ok(())
 }
 

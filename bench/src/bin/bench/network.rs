@@ -45,7 +45,8 @@ pub(crate) fn run_latency(
     report: &mut Report,
 ) -> io::Result<()> {
     let versions = keep_installed(&mut options.systems)?;
-    for case in common.nodes.iter().flat_map(|nodes| options.cases(*nodes)) {
+    let cases = || common.nodes.iter().flat_map(|nodes| options.cases(*nodes));
+    for case in (0..options.rounds).flat_map(|_| cases()) {
         let name = format!("{}, {}", case.system.compared().name(), case.name());
         eprintln!("{name}");
         let outcome = latency::run(case, &options, Duration::from_secs(common.warm_up_s))?;
