@@ -22,21 +22,23 @@ fn layer_of(name: &str) -> Option<usize> {
 }
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let product = entries.filter(|path| path.file_stem().unwrap() != "tests");
+    let entries = fs::read_dir(directory).expect("readable");
+    let entries = entries.map(|entry| entry.expect("readable").path());
+    let product = entries.filter(|path| path.file_stem().is_some_and(|stem| stem != "tests"));
     product.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
 /// Returns the names that follow `crate::`, outside comments and tests.
 fn imports(source: &str) -> Vec<&str> {
-    let product = source.split("\nmod tests {").next().unwrap();
+    let product = source.split("\nmod tests {").next().unwrap_or_default();
     let code = product.lines().filter(|line| !line.trim_start().starts_with("//"));
     let paths = code.flat_map(|line| line.split("crate::").skip(1));
     let lists = paths.map(|path| match path.strip_prefix('{') {
-        Some(list) => list.split('}').next().unwrap(),
-        None => {
-            path.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap()
-        }
+        Some(list) => list.split('}').next().unwrap_or_default(),
+        None => path
+            .split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+            .next()
+            .unwrap_or_default(),
     });
     lists.flat_map(|list| list.split(", ")).collect()
 }

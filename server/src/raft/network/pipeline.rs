@@ -139,9 +139,9 @@ where
         // Only a stream that waits for answers can be overtaken.
         let cut = async {
             if is_waiting {
-                network.cuts.since(network.cuts.version()).await
+                network.cuts.since(network.cuts.version()).await;
             } else {
-                pending().await
+                pending().await;
             }
         };
         match E::Rt::select4(answer, input, notices.due(network), cut).await {
