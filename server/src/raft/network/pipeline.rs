@@ -141,7 +141,7 @@ where
             if is_waiting {
                 network.cuts.since(network.cuts.version()).await;
             } else {
-                pending().await;
+                pending::<()>().await;
             }
         };
         match E::Rt::select4(answer, input, notices.due(network), cut).await {
