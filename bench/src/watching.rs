@@ -210,6 +210,9 @@ async fn change_all(
     while shared.told.load(Ordering::Relaxed) < expected && !deadline.passed() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    // The next round takes the same keys, and would otherwise wait for this session's TTL.
+    drop(guards);
+    client.close().await.map_err(io_error)?;
     Ok(made)
 }
 
