@@ -78,6 +78,7 @@ install-programs:
 		$(ROOT)/share/leasehold
 	find docs -type f ! -path 'docs/book/*' ! -name '*.pyc' -exec install -D -m 644 {} $(ROOT)/share/doc/leasehold/{} ';'
 	find docs -type f ! -path 'docs/book/*' -perm -u+x -exec chmod 755 $(ROOT)/share/doc/leasehold/{} ';'
+	install -m 644 CHANGELOG.md $(ROOT)/share/doc/leasehold
 	for unit in leaseholdd.service leasehold-grpc.service; do \
 		sed 's|/usr/local|$(PREFIX)|' server/deploy/$$unit > $(ROOT)/lib/systemd/system/$$unit || exit; done
 

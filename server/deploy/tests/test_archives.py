@@ -53,6 +53,11 @@ class Built(Isolated):
         self.inside("env", "LEASEHOLD_TOKEN=1", script, "report", "echo", "started")
         self.assertEqual(self.inside(script, "report"), "started\n")
 
+    def test_the_installed_manual_has_the_changelog_that_an_upgrade_needs(self):
+        run("dpkg", "--extract", built("leasehold_*.deb"), self.home)
+        for prefix in [self.home / "usr", self.unpack("leasehold")]:
+            self.assertIn("### Before you upgrade", (prefix / "share/doc/leasehold/CHANGELOG.md").read_text())
+
     def test_a_c_program_takes_a_lock_with_either_library(self):
         self.start_node(self.unpack("leasehold") / "bin")
         library = self.unpack("libleasehold")
