@@ -193,7 +193,7 @@ pack() {
     archives
     packages deb "usr/lib/$machine-linux-gnu" libleasehold0 libleasehold-dev
     packages rpm usr/lib64 libleasehold libleasehold-devel
-    MAKEFLAGS="-s CARGO=true BUILT=$stage/built" \
+    MAKEFLAGS="-s CARGO=true BINUTILS=$tools BUILT=$stage/built" \
         python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
 }
 
