@@ -353,7 +353,8 @@ fn small_records_torn_by_sector() {
 fn overlapping_syncs_torn_by_page_and_by_sector() {
     let calls = random_calls(&SimRng::new(5), 2, 40, 1_500);
     for device in [EARLY_PAGES, SECTORS] {
-        let checked = check_in_bursts(&calls, &[1], Device { is_slow: true, ..device });
+        // A history this short has only one or two overtaken syncs, and sometimes none.
+        let checked = check_in_bursts(&calls, &[1, 2, 3], Device { is_slow: true, ..device });
         checked.require(1_200, &BOUNDARIES);
         checked.boundaries.require(&["overtaken sync"]);
     }
