@@ -5,6 +5,7 @@ import java.io.FileOutputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
@@ -131,6 +132,10 @@ final class Starved {
         ballast = null;
         if (!lacksHeap) {
             limitAddressSpace("unlimited");
+        }
+        if (!isMet) {
+            Thread.getAllStackTraces().forEach((thread, frames) ->
+                    System.err.println(thread.getName() + ": " + Arrays.toString(frames)));
         }
         System.out.println("heard " + isMet);
     }
