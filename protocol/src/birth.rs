@@ -1,7 +1,7 @@
-//! Messages with which peers found a cluster, its *birth* (kinds 208..=211 of the peer frames).
+//! The record of a cluster's founding, its *birth*, and the messages that admit a node to the cluster.
 //!
 //! They are exchanged before the peers share a cluster id; the cluster secret alone authenticates
-//! them. `server/src/identity/birth.rs` holds the rules.
+//! them. `server/src/identity/start.rs` holds the rules.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,11 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId};
 use crate::packed::Packed;
-pub use crate::peer::legacy::KNOWS_POLICIES as KIND_KNOWS_POLICIES;
-pub use crate::peer::{
-    BIRTH_ANSWER as KIND_ANSWER, BIRTH_PROPOSE as KIND_PROPOSE, BIRTH_QUERY as KIND_QUERY,
-    BIRTH_REPLY as KIND_REPLY, JOIN as KIND_JOIN,
-};
+pub use crate::peer::{BIRTH_ANSWER as KIND_ANSWER, BIRTH_QUERY as KIND_QUERY, JOIN as KIND_JOIN};
 
 /// Most members of a birth record; a longer list is malformed.
 pub const MEMBERS_MAX: usize = 16;
@@ -148,28 +144,6 @@ pub struct BirthAnswer {
     pub plan: Plan,
     /// The record to which it has promised itself; `None` if its directory is fresh.
     pub promised: Option<BirthRecord>,
-}
-
-/// Asks a peer to promise itself to a record.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct BirthPropose {
-    /// The record, which the sender has stored durably.
-    pub record: BirthRecord,
-}
-
-/// The reply to a `BirthPropose`.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BirthReply {
-    /// The node has promised itself to this record, durably.
-    Promised,
-    /// The node has promised itself to another record.
-    OtherRecord,
-    /// The node is configured with another name, node list, shard count or key hash.
-    OtherPlan,
-    /// The record names another data directory for this node, or does not name the node at all.
-    OtherDisk,
-    /// The record is malformed.
-    Malformed,
 }
 
 /// The answer of a member to a node that requests admission.

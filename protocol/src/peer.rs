@@ -70,10 +70,7 @@ kinds! {
     BIRTH_QUERY = 208;
     /// Names a `BirthAnswer`, which travels in a `REPLY`. See `legacy::KNOWS_POLICIES`.
     BIRTH_ANSWER = 209;
-    /// A `BirthPropose`, answered by a `BirthReply`.
-    BIRTH_PROPOSE = 210;
-    /// Names a `BirthReply`, which travels in a `REPLY`.
-    BIRTH_REPLY = 211;
+    // 210 and 211 are spent.
 
     /// A client's request for the leader: the request's kind, then its body. The reply has the same
     /// form.
@@ -98,7 +95,7 @@ kinds! {
 /// accepted while a side has no cluster.
 pub const BIRTH_MIN: u8 = BIRTH_QUERY;
 /// Highest kind that the birth of a cluster uses.
-pub const BIRTH_MAX: u8 = BIRTH_REPLY;
+pub const BIRTH_MAX: u8 = BIRTH_ANSWER;
 /// Lowest kind of the services above Raft (forwarded requests, status).
 pub const SERVICE_MIN: u8 = FORWARD;
 /// Highest kind of the services above Raft.

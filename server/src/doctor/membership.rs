@@ -20,7 +20,7 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
     let add = format!("run `leasehold member add {node} --peer {}`", config.peer_advertise());
     let unknown = format!("the peers' cluster does not know node {node}");
     Some(match verdict? {
-        Verdict::NoCluster => return None,
+        Verdict::NoCluster | Verdict::Untold => return None,
         Verdict::Member => MEMBERSHIP.ok(format_args!("node {node} is a member")),
         _ if config.cluster.rejoin && !dir.has_cluster && !config.process.join => MEMBERSHIP
             .warning(
@@ -29,10 +29,6 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
                 ),
                 "check that its volume is mounted",
             ),
-        Verdict::Untold => MEMBERSHIP.warning(
-            "peers older than 0.3.0 do not say whether they accept this node",
-            "look for foreign_disk and node_removed in this node's log",
-        ),
         Verdict::Unknown if dir.has_cluster => {
             MEMBERSHIP.warning(unknown, "compare peers with `leasehold member list`")
         }

@@ -13,7 +13,7 @@ pub enum Stage {
     Empty,
     /// It has promised itself to this record, and waits for the other founders.
     Promised(BirthRecord),
-    /// It belongs to this cluster. A node of an earlier release may not say to which.
+    /// It belongs to this cluster. The record is always there.
     Member(Option<BirthRecord>),
 }
 
@@ -51,7 +51,7 @@ pub struct Report {
     pub member: BirthMember,
     /// The cluster that it is configured for.
     pub plan: Plan,
-    /// `None` for a node of an earlier release, which also tells nothing of its members and policy.
+    /// Always there. Read it with `settings()`.
     pub settings: Option<Settings>,
     /// How far its data directory has come.
     pub stage: Stage,
@@ -81,14 +81,9 @@ impl Report {
         !self.has_quorum || self.lacks_vote
     }
 
-    /// Returns whether it runs 0.6.0 or an earlier release.
-    pub(super) const fn is_legacy(&self) -> bool {
-        self.settings.is_none()
-    }
-
-    /// Returns whether it has data, but cannot say if its cluster works.
-    pub(super) const fn is_legacy_member(&self) -> bool {
-        self.is_legacy() && self.is_member()
+    /// Returns the settings that matter for its start.
+    pub fn settings(&self) -> Settings {
+        self.settings.unwrap_or_default()
     }
 
     /// Returns whether it has no data, and could store the heritage of a new cluster.

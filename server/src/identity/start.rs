@@ -136,7 +136,7 @@ impl Facts<'_> {
     }
 
     fn settings(&self) -> Settings {
-        self.me.settings.unwrap_or_default()
+        self.me.settings()
     }
 
     /// Whether this node has taken a new id, in order to replace its earlier self.

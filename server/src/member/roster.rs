@@ -64,7 +64,7 @@ impl<E: Env> Membership<E> {
             self.peers.inquire(node, &self.peers.address(node)?, question).await.ok()
         };
         let has_stored = |answer: &Option<Statement>| match answer {
-            Some(Statement::Start(report)) if report.settings.is_some_and(|it| it.has_keep_dir) => {
+            Some(Statement::Start(report)) if report.settings().has_keep_dir => {
                 let stored = report.heritage.roster.as_ref().map(|it| it.version);
                 report.heritage.cluster == self.record.cluster && stored >= Some(roster.version)
             }

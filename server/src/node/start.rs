@@ -3,7 +3,6 @@
 
 mod ask;
 mod keep;
-mod legacy;
 mod report;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -256,9 +255,6 @@ impl<H: Host> Start<H> {
                 let Some(record) = self.ask_for_admission(facts.answers).await? else {
                     return Ok(Some(reason));
                 };
-                if facts.must_drop_policy(&record) {
-                    self.inherit_policy(Vec::new()).await?;
-                }
                 let heritage = facts.heritage_on_admission(&record);
                 self.save(heritage, Promise { record, founded: true, joined: true }).await?;
             }

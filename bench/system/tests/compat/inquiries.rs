@@ -21,7 +21,7 @@ use leasehold_server::config::{self, Config};
 use leasehold_server::identity::{
     DataDir, Edition, Heritage, Offer, PendingRestore, Report, RestorePlan, Roster, Settings, Stage,
 };
-use leasehold_server::raft::peers::{Findings, Question, Seat, SeatAnswer, Statement, Verdict};
+use leasehold_server::raft::peers::{Findings, Question, Statement, Verdict};
 
 use crate::listing::Listing;
 use crate::rejoin::{frames, hex, recordings};
@@ -175,14 +175,7 @@ fn questions_and_statements_keep_their_bytes() {
     ] {
         add(&mut listing, &format!("question: {name}"), &question);
     }
-    let seat = SeatAnswer { seat: Seat::Next(NodeId(1003)), kept: heritage().kept() };
-    for (name, statement) in [
-        ("policy", Statement::Policy(b"a policy".to_vec())),
-        ("seat", Statement::Seat(Some(seat))),
-        ("no seat", Statement::Seat(None)),
-    ] {
-        add(&mut listing, &format!("statement: {name}"), &statement);
-    }
+    add(&mut listing, "statement: policy", &Statement::Policy(b"a policy".to_vec()));
     add_reports(&mut listing);
     add_findings(&mut listing);
     listing.check_since(RELEASE, "inquiries");

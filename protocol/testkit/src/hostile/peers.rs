@@ -1,8 +1,6 @@
 //! The frames that nodes send each other, and their decoders.
 
-use leasehold_protocol::birth::{
-    self, BirthAnswer, BirthMember, BirthPropose, BirthRecord, BirthReply, Plan,
-};
+use leasehold_protocol::birth::{self, BirthAnswer, BirthMember, BirthRecord, Plan};
 use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::{self, Header, MAGIC};
@@ -152,13 +150,11 @@ fn births() -> Vec<Vec<u8>> {
     let answer = BirthAnswer {
         member: record.members[0].clone(),
         plan: record.plan(),
-        promised: Some(record.clone()),
+        promised: Some(record),
     };
     vec![
         frame(birth::KIND_ANSWER, &answer),
         frame(birth::KIND_ANSWER, &BirthAnswer { promised: None, ..answer.clone() }),
-        frame(birth::KIND_PROPOSE, &BirthPropose { record }),
-        frame(birth::KIND_REPLY, &BirthReply::OtherDisk),
     ]
 }
 
@@ -231,8 +227,6 @@ pub fn decode(kind: u8, body: &[u8]) -> bool {
             all.contains(&true)
         }
         birth::KIND_ANSWER => is_birth_answer(body),
-        birth::KIND_PROPOSE => check_as::<BirthPropose>(body),
-        birth::KIND_REPLY => check_as::<BirthReply>(body),
         FORWARD => is_forwarded(body),
         // Types that the log and the snapshots store.
         _ => check_as::<LogEntry>(body) | check_as::<SnapshotCover>(body) | check_as::<Plan>(body),

@@ -199,9 +199,6 @@ impl World {
                 cluster.learner = Some((id_of(at), me.disk));
                 machine.standing = Standing::Rejoining;
             }
-            if facts.must_drop_policy(&record) {
-                machine.own.heritage.policy = Edition::default();
-            }
             let heritage = facts.heritage_on_admission(&record);
             machine.enter(Stage::Member(Some(record)), heritage);
         }))

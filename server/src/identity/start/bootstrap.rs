@@ -51,10 +51,8 @@ impl Facts<'_> {
 
         // Only a node that still has its `keep-dir` can show that no later change of members is missed,
         // and only ephemeral data cannot be on a volume that is merely not mounted.
-        let is_witness = |report: &Report| {
-            let is_ephemeral = report.settings.is_some_and(|settings| settings.is_ephemeral);
-            is_ephemeral && report.heritage.roster.is_some()
-        };
+        let is_witness =
+            |report: &Report| report.settings().is_ephemeral && report.heritage.roster.is_some();
         let witnesses = self.nodes_that(roster, |report| report.is_empty() && is_witness(report));
         let are_members_certain = !peers_decide && roster.next.is_empty();
         let is_majority_gone = are_members_certain && is_majority(&witnesses, &roster.voters);
@@ -106,7 +104,7 @@ impl Facts<'_> {
             return Ok(Decision::NewId(self.configured_id));
         }
         // Every founder has the policy beforehand, so that the policy depends on none of them.
-        let is_source = |report: &Report| !report.is_legacy() && !lacks_policy(report, heritage);
+        let is_source = |report: &Report| !lacks_policy(report, heritage);
         if lacks_policy(self.me, heritage)
             && let Some((peer, _)) = self.answers.iter().find(|(_, report)| is_source(report))
         {
@@ -138,10 +136,6 @@ impl Facts<'_> {
                 return false;
             }
             let is_ready = report.can_promise() && report.member.node == *node;
-            if report.is_legacy() {
-                // It tells of no policy, and takes no turns.
-                return !is_ready || goes_before_me(node);
-            }
             !is_ready || lacks_policy(report, heritage) || goes_before_me(node) && !is_my_turn
         };
         nodes().filter(is_awaited).collect()

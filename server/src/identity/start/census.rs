@@ -61,11 +61,9 @@ impl Facts<'_> {
         let Some(roster) = rosters.max_by_key(|roster| roster.version) else { return true };
 
         let votes = |report: &Report| is_fellow(report) && report.is_member() && !report.lacks_vote;
-        let mut backers = self.nodes_that(roster, |report| {
-            votes(report) && report.has_quorum || report.is_legacy_member()
-        });
+        let mut backers = self.nodes_that(roster, |report| votes(report) && report.has_quorum);
         // Silent voters get the benefit of the doubt, unless one that may be the leader denies the quorum.
-        let denies = |report: &Report| votes(report) && !report.has_quorum && !report.is_legacy();
+        let denies = |report: &Report| votes(report) && !report.has_quorum;
         if self.nodes_that(roster, denies).is_empty() {
             backers.extend(roster.nodes().into_iter().filter(|node| self.report(*node).is_none()));
         }
@@ -73,9 +71,7 @@ impl Facts<'_> {
     }
 
     pub(super) fn all_have_keep_dir(&self, roster: &Roster) -> bool {
-        let lacks_it =
-            |report: &Report| report.settings.is_some_and(|settings| !settings.has_keep_dir);
-        self.nodes_that(roster, lacks_it).is_empty()
+        self.nodes_that(roster, |report| !report.settings().has_keep_dir).is_empty()
     }
 
     /// Whether enough voters still have their data.
@@ -133,9 +129,7 @@ impl Facts<'_> {
             return true;
         }
         let ttl_ms = self.settings().ttl_ms_max;
-        // Legacy nodes bootstrap only together with all others, so never without this one.
-        let mut informed = self
-            .nodes_that(roster, |report| report.is_legacy() || report.heritage.ttl_ms >= ttl_ms);
+        let mut informed = self.nodes_that(roster, |report| report.heritage.ttl_ms >= ttl_ms);
         informed.push(self.configured_id);
         is_majority(&informed, &roster.voters)
     }

@@ -6,7 +6,7 @@ use leasehold_protocol::birth::{BirthRecord, Plan};
 
 use super::{Decision, Facts};
 use crate::identity::birth::{difference, names};
-use crate::identity::{BirthError, Reason, Report, Stage};
+use crate::identity::{BirthError, Reason};
 
 impl Facts<'_> {
     pub(super) fn as_empty(&self) -> Result<Decision, BirthError> {
@@ -22,9 +22,6 @@ impl Facts<'_> {
         }
         match self.next_voters(&heritage) {
             Ok(voters) => self.begin_bootstrap(&heritage, &voters),
-            Err(_) if self.reports().any(Report::is_legacy_member) => {
-                Ok(self.beside_cluster(&heritage))
-            }
             Err(reason) => Ok(Decision::Wait(reason)),
         }
     }
@@ -39,7 +36,7 @@ impl Facts<'_> {
                 continue;
             }
             // The peer became a member only after this directory's promise, so that file was deleted.
-            if report.is_member() && !report.is_legacy() {
+            if report.is_member() {
                 return Err(BirthError::RecordLost(*peer));
             }
             return Ok(Some(record));
@@ -52,10 +49,6 @@ impl Facts<'_> {
     pub(super) fn conflict(&self, peers_decide: bool) -> Option<Reason> {
         let mut owners = BTreeMap::from([(self.me.member.disk, self.configured_id)]);
         for (peer, report) in self.answers {
-            // Such a node has told neither its directory nor its settings.
-            if report.stage == Stage::Member(None) {
-                continue;
-            }
             let earlier_owner = owners.insert(report.member.disk, *peer);
             if let Some(other) = earlier_owner {
                 let text = format!("nodes {peer} and {other} run on copies of one data directory");

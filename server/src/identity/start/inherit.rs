@@ -3,7 +3,7 @@
 use leasehold_protocol::birth::BirthRecord;
 
 use super::{Decision, Facts};
-use crate::identity::{Heritage, Kept, Settings};
+use crate::identity::{Heritage, Kept, Report, Settings};
 
 impl Facts<'_> {
     /// Returns what the next cluster would inherit from all nodes that have answered.
@@ -55,14 +55,6 @@ impl Facts<'_> {
         (!is_complete).then(|| self.heritage_as_newcomer(record))
     }
 
-    /// Returns whether that node must first delete the policy of its former cluster. Only legacy peers
-    /// leave it with one.
-    pub fn must_drop_policy(&self, record: &BirthRecord) -> bool {
-        let own = &self.me.heritage;
-        let changes_cluster = own.is_known() && own.cluster != record.cluster;
-        changes_cluster && own.policy > self.heritage_as_newcomer(record).policy
-    }
-
     /// Returns what a member must have stored before it opens its shards. An earlier release, or other
     /// settings, may have left less.
     pub fn heritage_to_run(&self, stored: &Heritage, record: &BirthRecord) -> Heritage {
@@ -111,6 +103,6 @@ impl Facts<'_> {
     }
 
     fn all_settings(&self) -> impl Iterator<Item = Settings> {
-        self.reports().filter_map(|report| report.settings)
+        self.reports().map(Report::settings)
     }
 }

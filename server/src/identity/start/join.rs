@@ -37,7 +37,7 @@ impl Facts<'_> {
     }
 
     fn working_peers(&self) -> impl Iterator<Item = (&NodeId, &Report)> {
-        self.answers.iter().filter(|(_, report)| self.works(report) || report.is_legacy_member())
+        self.answers.iter().filter(|(_, report)| self.works(report))
     }
 
     /// Returns the id under which this node can replace its earlier self, unless it has that id already.
@@ -53,8 +53,8 @@ impl Facts<'_> {
     /// Returns the peer whose access policy this node needs first. From its admission on, its `keep-dir`
     /// speaks for that cluster, and must not hold the policy of another.
     fn source_of_policy(&self) -> Option<NodeId> {
-        let sources = self.working_peers().filter(|(_, report)| !report.is_legacy());
-        let (peer, newest) = sources.max_by_key(|(_, report)| report.heritage.policy)?;
+        let (peer, newest) =
+            self.working_peers().max_by_key(|(_, report)| report.heritage.policy)?;
         let own = &self.me.heritage;
         let has_foreign_policy =
             newest.heritage.cluster != own.cluster && newest.heritage.policy != own.policy;

@@ -43,7 +43,6 @@ impl<H: Host> Start<H> {
         let question = Question::Start((me.node, me.disk), announced_ttl_ms);
         match self.peers.inquire(peer, address, question).await {
             Ok(Statement::Start(report)) => Some(*report),
-            Ok(Statement::Seat(answer)) => self.complete_report(peer, address, answer).await,
             Ok(_) => None,
             Err(why) => {
                 let logged = self.unreached.borrow_mut().insert(peer, why.clone());

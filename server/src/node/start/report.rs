@@ -1,5 +1,7 @@
 //! What a node says about its start: to its peers, and to operators.
 
+use leasehold_protocol::birth::{BirthAnswer, KIND_QUERY};
+use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::TTL_MS_MAX;
 
@@ -94,8 +96,14 @@ fn log(reason: &Reason) {
 }
 
 impl<H: Host> BirthService for Start<H> {
-    fn serve(&self, kind: u8, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
-        self.serve_birth(kind, body)
+    /// Answers the leader that is about to admit this node.
+    fn serve(&self, kind: u8, _body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+        if kind != KIND_QUERY {
+            return Err(ErrorCode::UNKNOWN_KIND);
+        }
+        let Setup { me, plan, .. } = self.setup();
+        let promised = self.promise.borrow().clone().map(|promise| promise.record);
+        Ok(codec::encode(&BirthAnswer { member: me.clone(), plan: plan.clone(), promised }))
     }
 
     fn statement(&self, question: &Question) -> Option<Statement> {

@@ -1,9 +1,7 @@
 //! Questions from outside the cluster: those of a node that looks for its cluster, and of `doctor`.
 //!
-//! Each has a connection of the class `Inquiry`, for which the secret is enough. Earlier releases refuse
-//! that class, and are asked in the form of `legacy`.
+//! Each has a connection of the class `Inquiry`, for which the secret is enough.
 
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
@@ -13,14 +11,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::handshake::{self, Dial, Wire};
 use super::lane::LOOK_UP_WAIT;
-use super::legacy::{self, SeatAnswer};
 use super::{Class, HandshakeError, Identity, Peers};
 use crate::admin::Setting;
 use crate::env::{Env, Net};
 use crate::identity::Report;
 
 /// The node id in the handshake of `doctor`.
-pub(super) const DOCTOR: NodeId = NodeId(0);
+const DOCTOR: NodeId = NodeId(0);
 /// The longest answer is a policy.
 pub(super) const ANSWER_LEN_MAX: usize = POLICY_LEN_MAX + 1024;
 
@@ -44,8 +41,8 @@ pub enum Statement {
     Policy(Vec<u8>),
     /// To `Doctor`.
     Doctor(Findings),
-    /// To `Start`, from release 0.6.0; `None` from an earlier one.
-    Seat(Option<SeatAnswer>),
+    /// Never sent. As the largest variant, it decides where the fields of the others are.
+    Padding([u8; 47]),
 }
 
 /// What a node tells `doctor`.
@@ -67,7 +64,7 @@ pub struct Findings {
 pub enum Verdict {
     /// The peer itself belongs to no cluster yet.
     NoCluster,
-    /// The peer runs 0.2.0 or earlier, and does not say.
+    /// Never sent. It keeps the numbers of the later variants.
     Untold,
     /// The cluster has never had a node with this id.
     Unknown,
@@ -118,7 +115,7 @@ impl<E: Env> Peers<E> {
         }
     }
 
-    pub(super) fn findings(&self, (node, disk): (NodeId, DiskId)) -> Findings {
+    fn findings(&self, (node, disk): (NodeId, DiskId)) -> Findings {
         let verdict = match self.book.borrow().get(&node).and_then(|known| known.disk) {
             _ if self.is_removed(node) => Verdict::Removed,
             Some(known) if known == disk => Verdict::Member,
@@ -168,14 +165,9 @@ async fn ask(
     question: &Question,
 ) -> Result<Statement, HandshakeError> {
     let (mut reader, mut writer) = net.connect(addr).await?;
-    let dial = || Dial { me, to, class: Class::Inquiry, shard: ShardId(0), challenge };
+    let dial = Dial { me, to, class: Class::Inquiry, shard: ShardId(0), challenge };
     let mut wire = Wire::new(&mut reader, &mut writer);
-    match handshake::dial(&mut wire, dial(), &|_| Ok(())).await {
-        Err(HandshakeError::RefusedByStranger { code: ErrorCode::MALFORMED }) => {
-            return Box::pin(legacy::ask(net, addr, dial(), question)).await;
-        }
-        greeted => greeted?,
-    };
+    handshake::dial(&mut wire, dial, &|_| Ok(())).await?;
     wire.decoder = Decoder::new(ANSWER_LEN_MAX);
     wire.send(peer::ENVELOPE, question).await?;
     wire.receive(peer::REPLY).await

@@ -31,7 +31,6 @@ use leasehold_protocol::peer::{
 };
 use leasehold_protocol::proof::{self, Proof};
 
-use super::examine::DOCTOR;
 use super::identity::{Class, Identity, PeerInfo};
 use crate::env::{ByteReader, ByteWriter};
 use crate::tls::Revoked;
@@ -292,7 +291,6 @@ pub(super) async fn accept<R: ByteReader, W: ByteWriter>(
     let is_in_seat = matches!(&expected, Err(refusal) if refusal.code == ErrorCode::NODE_ID_USED);
     let admit = || {
         (if is_in_seat { Ok(()) } else { expected.clone() })
-            .and_then(|()| if node == DOCTOR { judge(&hello.from) } else { Ok(()) })
             .and_then(|()| check_identity(me, &hello.from))
             .and_then(|()| judge(&hello.from))
             .and(expected.clone())

@@ -16,7 +16,6 @@ mod gone;
 mod handshake;
 mod identity;
 mod lane;
-mod legacy;
 mod link;
 mod rejection;
 mod rolled_back;
@@ -47,7 +46,6 @@ use handshake::Refusal;
 pub use identity::{Class, Identity, PeerInfo};
 use identity::{Connected, Copied};
 use lane::Lane;
-pub use legacy::{Seat, SeatAnswer};
 pub(crate) use link::{Answer, Connection};
 pub use rejection::Rejection;
 pub use seat::Seats;
@@ -446,9 +444,6 @@ impl<E: Env> Peers<E> {
 
     /// Decides whether to accept a node that has proved the secret.
     fn judge(&self, other: &PeerIdentity) -> Result<(), Refusal> {
-        if other.node == examine::DOCTOR {
-            return Err(self.answer_doctor(other));
-        }
         if self.is_removed(other.node) {
             let text = format!("node {} was removed from the cluster", other.node);
             return Err(Refusal::new(ErrorCode::NODE_REMOVED, text));
@@ -490,8 +485,6 @@ impl<E: Env> Peers<E> {
     /// lines: all unknown node ids count as one, and so do all codes of unproved refusals.
     fn report(&self, node: NodeId, error: &HandshakeError) {
         let code = match error {
-            // The text of this refusal is the answer to a question, and no fault.
-            HandshakeError::Refused { message, .. } if legacy::is_answer(message) => return,
             HandshakeError::Refused { code, .. } | HandshakeError::RefusedByPeer { code, .. } => {
                 *code
             }
