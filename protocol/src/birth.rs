@@ -12,6 +12,7 @@ use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId};
 use crate::packed::Packed;
 pub use crate::peer::{BIRTH_ANSWER as KIND_ANSWER, BIRTH_QUERY as KIND_QUERY, JOIN as KIND_JOIN};
+use crate::quarantine::{Closure, Quarantine};
 
 /// Most members of a birth record; a longer list is malformed.
 pub const MEMBERS_MAX: usize = 16;
@@ -85,9 +86,8 @@ pub struct Restored {
     /// Every shard's revisions are above this.
     #[rkyv(with = Packed)]
     pub revision_base: u64,
-    /// Length of the quarantine, in milliseconds: the time from the start of the first leader's
-    /// term during which no key is granted. A later leader waits for the last recorded
-    /// remaining time.
+    /// An encoded `Quarantine`. Its wait counts from the start of the first leader's term, or from the
+    /// reopening. A later leader waits for the last recorded remaining time.
     #[rkyv(with = Packed)]
     pub quarantine_ms: u32,
 }
@@ -96,6 +96,17 @@ impl Restored {
     /// Returns whether the cluster continues a known one, from a backup or a surviving disk.
     pub fn is_from_known_cluster(&self) -> bool {
         self.from != ClusterId::UNKNOWN
+    }
+
+    /// Returns whether an operator has restored the cluster. Only a backup or a surviving disk knows the lease ids.
+    pub const fn is_from_backup(&self) -> bool {
+        self.lease_base > 0
+    }
+
+    /// Returns whether an earlier cluster is known to have granted locks. One that was never opened has not.
+    pub fn has_had_holders(&self) -> bool {
+        let closure = Quarantine::decode(self.quarantine_ms).closure;
+        self.is_from_known_cluster() && closure != Some(Closure::Empty)
     }
 }
 

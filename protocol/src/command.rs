@@ -83,7 +83,7 @@ pub struct RemainingTime {
 }
 
 /// One command. `Begin`, `BeginRestored`, `Expire`, `EndForced`, `TimeOut`, `EndDelay`,
-/// `RecordRemaining`, `ForgetRemaining`, `ShortenQuarantine` and `HandOver` are
+/// `RecordRemaining`, `ForgetRemaining` and `HandOver` are
 /// proposed by the leader only and refused from clients.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -312,7 +312,7 @@ pub enum Command {
         /// The first revision is above this.
         #[rkyv(with = Packed)]
         revision_base: u64,
-        /// Length of the quarantine, in milliseconds; 0 for none.
+        /// An encoded `Quarantine`; 0 for none.
         #[rkyv(with = Packed)]
         quarantine_ms: u32,
     },
@@ -331,7 +331,8 @@ pub enum Command {
         #[rkyv(with = Packed)]
         leases: Vec<LeaseId>,
     },
-    /// The leader records the remaining quarantine of a restored cluster.
+    /// The leader records the remaining quarantine. An operator sends it to reopen a closed cluster, and the
+    /// leader then chooses the time.
     ShortenQuarantine {
         /// The remaining time in milliseconds.
         #[rkyv(with = Packed)]

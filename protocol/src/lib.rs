@@ -35,6 +35,7 @@ pub mod outcome;
 pub mod packed;
 pub mod peer;
 pub mod proof;
+pub mod quarantine;
 pub mod reply;
 pub mod request;
 mod scratch;

@@ -481,7 +481,7 @@ pub struct ShardStatus {
     #[rkyv(with = Packed)]
     pub snapshot_index: u64,
     /// For how long the shard grants no key after a restore, in milliseconds; 0 if there was none.
-    /// The leader's value is exact.
+    /// The leader's value is exact. While the cluster is closed, it is weeks: see `Quarantine::decode`.
     #[rkyv(with = Packed)]
     pub quarantine_ms: u32,
     /// Whether the node would refuse what adds to the shard, because its state or log is full.

@@ -406,6 +406,7 @@ impl Request {
                     Command::ForceRelease { .. }
                         | Command::SetLimit { .. }
                         | Command::EndQuarantine
+                        | Command::ShortenQuarantine { .. }
                 )
             }
             Self::Hello(_)

@@ -2,6 +2,8 @@
 #
 #   leaseholdd init --shared lock-1 lock-2 lock-3
 #   FILES_GID=$(id -g) docker compose up -d
+#
+# Then open the new installation once, from such a container: leasehold end-quarantine
 name: leasehold
 
 x-node: &node

@@ -113,8 +113,6 @@ spec:
             - --config=/etc/leasehold/config.toml
             - --admin-listen=0.0.0.0:7402
             - --zone=$(ZONE)
-            # Without this file, pods that have lost all their volumes wait for the old locks to expire.
-            - --first-start-file=/etc/leasehold/first-start
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             timeoutSeconds: 5

@@ -43,6 +43,9 @@ use crate::trace::LogFormat;
 pub(crate) const BIRTH_FILE: &str = "birth";
 /// The file in `keep-dir` that has the members, so that `peers` founds nothing.
 pub(crate) const HERITAGE_FILE: &str = "heritage";
+/// The variable with which `dev`, `test-node` and tests start their nodes. Their data is worthless, so a cluster on
+/// empty disks grants at once. It is no key, because a configuration outlives the first start.
+pub(crate) const DISPOSABLE_VAR: &str = "LEASEHOLD_DISPOSABLE";
 
 /// A checked configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,8 +111,6 @@ pub struct Process {
     pub node_id: NodeId,
     /// Whether this node waits until an existing cluster admits it, instead of founding one.
     pub join: bool,
-    /// The file without which a new cluster first waits for the locks of a lost one.
-    pub first_start_file: Option<PathBuf>,
     /// This node's zone; empty if it has none.
     pub zone: String,
     /// How much this node is preferred as a leader.
@@ -410,7 +411,6 @@ impl Config {
             process: Process {
                 node_id: NodeId(0),
                 join: false,
-                first_start_file: None,
                 zone: String::new(),
                 leader_priority: 0,
                 data_dir: PathBuf::new(),

@@ -104,8 +104,9 @@ impl Report {
         if let Some(dir) = dir.as_ref().ok().filter(|dir| dir.has_cluster) {
             findings.extend(loss::check(config, &dir.heritage));
         }
+        let has_cluster = dir.as_ref().is_ok_and(|dir| dir.has_cluster);
         findings.extend(dir.ok().and_then(|dir| membership::check(config, &dir, verdict)));
-        findings.extend(running::reason(config).map(|reason| membership::waits(&reason)));
+        findings.extend(running::reason(config).map(|why| membership::waits(&why, has_cluster)));
         let level = findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok);
         Self { level, findings }
     }

@@ -6,10 +6,10 @@
 //! cluster never changes its node, disk id, core count or birth record; every file is replaced whole and synced
 //! before anything relies on it.
 
+mod advice;
 mod birth;
 mod data_dir;
 mod file;
-mod first_start;
 mod heritage;
 mod kept;
 mod policy;
@@ -19,17 +19,19 @@ mod restore;
 mod start;
 mod upkeep;
 
+pub use self::advice::QuarantineAdvice;
 pub use self::birth::{BirthError, Promise, check_promise};
 pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains, is_own_entry};
 pub use self::file::FileError;
-pub use self::first_start::{FIRST_START_NAME, FirstStart};
 pub use self::heritage::{Edition, Heritage, PendingRestore, Roster, STATEMENT_LASTS};
 pub(crate) use self::kept::KEPT;
 pub use self::kept::Kept;
 pub use self::policy::{delete_policy, load_policy, store_policy};
 pub use self::reason::{Missing, Reason, Remedy};
 pub use self::report::{Offer, Report, Settings, Stage};
-pub use self::restore::{Exhausted, POLICY_WAIT_MS, RestorePlan, quarantine_ms, token_base};
+pub use self::restore::{
+    Exhausted, POLICY_WAIT_MS, RestorePlan, is_ahead, quarantine_ms, token_base,
+};
 pub use self::start::{Decision, Facts, PATIENCE, decide, is_absent};
 pub use self::upkeep::{Learnt, Loaded};
 

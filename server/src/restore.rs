@@ -26,7 +26,7 @@ use crate::env::Clock as _;
 use crate::exit::Exit;
 use crate::identity::{
     DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RestorePlan, STATEMENT_LASTS,
-    build_unix_ms, load_policy, quarantine_ms, store_policy, token_base,
+    build_unix_ms, is_ahead, load_policy, quarantine_ms, store_policy,
 };
 use crate::policy::Enforcer;
 use crate::rt::clock::OsClock;
@@ -198,7 +198,7 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     let wait_ms = quarantine_ms(ttl_ms, silent_ms);
     let is_stated = request.longest_ttl.is_some() || silent_ms > 0;
     let restore = PendingRestore {
-        plan: RestorePlan::new(&old, wall_ms, wait_ms)?,
+        plan: RestorePlan::new(&old, wall_ms, config.cluster.token_floor, wait_ms)?,
         ttl_ms: if is_stated { PendingRestore::VOUCHED } else { ttl_ms },
     };
     let policy = old
@@ -213,10 +213,8 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     }
     let heritage = kept.merge([&restored]);
     let is_kept_newer = heritage.policy != edition(policy);
-    let mut plan =
+    let plan =
         store(config, &heritage, if is_kept_newer { kept_policy.as_deref() } else { policy })?;
-    // The bootstrap applies the setting too, and the advice below must not lower it.
-    plan.token_floor = plan.token_floor.max(token_base(wall_ms, config.cluster.token_floor));
     print!("{}", report(&old, &plan, config));
     if wait_ms > 0 && request.longest_ttl.is_none() {
         print!("{}", advice(&old));
@@ -226,23 +224,17 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
             "the later edition {} of the access policy is taken from keep-dir",
             heritage.policy.number
         ),
-        (Some(edition), Some(_)) => println!(
-            "edition {edition} of the access policy is restored: if you have applied a later one, \
-             apply it again, because its revocations are missing"
-        ),
+        (Some(edition), Some(_)) => println!("edition {edition} of the access policy is restored"),
         (Some(edition), None) => println!(
             "edition {edition} of the access policy is NOT restored, because `permissions` is not set"
         ),
-        (None, _) if config.cluster.permissions.is_some() => println!(
-            "no access policy is restored, so the nodes' own files apply: if the old cluster had a \
-             policy, apply it again, or the credentials that it revoked will work"
-        ),
         (None, _) => {}
     }
-    if config.process.keep_dir.is_none() {
+    let is_remembered = config.process.keep_dir.is_some();
+    if !is_remembered && is_ahead(plan.token_floor, wall_ms, config.cluster.token_floor) {
         println!(
-            "the tokens are now ahead of the clock, and would fall if all data directories were lost again; \
-             put this line into every node's configuration:\n  token-floor = {}",
+            "the backup is ahead of this machine's clock, and so are the new tokens. They would fall if all data \
+             were lost again, so the cluster starts only with this line in every node's configuration:\n  token-floor = {}",
             plan.token_floor
         );
     }
@@ -251,6 +243,12 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
         println!("the shorter quarantine applies only if the nodes start within {minutes} minutes");
     }
     println!("next: start this node, and the others with empty data directories");
+    if config.cluster.permissions.is_some() {
+        println!(
+            "then: run `leaseholdd reopen --dir DIR`, which brings back the later revocations; until then, \
+             the cluster grants nothing"
+        );
+    }
     Ok(())
 }
 
@@ -260,8 +258,8 @@ fn store(
     heritage: &Heritage,
     policy: Option<&[u8]>,
 ) -> Result<RestorePlan, DataDirError> {
-    let (token_floor, restored) = heritage.terms(false);
-    let plan = RestorePlan { token_floor, restored: restored.expect("it is no first start") };
+    let (token_floor, restored) = heritage.terms(None);
+    let plan = RestorePlan { token_floor, restored };
     let dir = DataDir::create_restored(config, &plan, policy)?;
     heritage.store(dir.keep_dir())?;
     policy.map(|policy| store_policy(dir.keep_dir(), policy)).transpose()?;
@@ -299,7 +297,7 @@ fn longest_ttl_ms(
     kept: &Heritage,
     configured_ms: u32,
 ) -> Result<u32, RestoreError> {
-    let ttl_ms_max = configured_ms.max(kept.ttl_ms).max(kept.quarantine_ms);
+    let ttl_ms_max = configured_ms.max(kept.ttl_ms).max(kept.quarantine().wait_ms);
     // `keep-dir` knows what that cluster has allowed. A longer lease was only a minimum hold.
     let is_known = kept.cluster == old.header.cluster
         || kept.ancestors.iter().any(|it| it.0 == old.header.cluster);
@@ -375,12 +373,16 @@ fn report(old: &Contents, plan: &RestorePlan, config: &Config) -> String {
         cluster.name,
         plan.token_floor
     );
+    let start = if cluster.permissions.is_some() { "the reopening" } else { "the start" };
     let _ = if quarantine_s == 0 {
-        writeln!(text, "keys are granted at once: the old cluster has been silent for long enough")
+        writeln!(
+            text,
+            "keys are granted at once after {start}: the old cluster has been silent for long enough"
+        )
     } else {
         writeln!(
             text,
-            "no key is granted for {quarantine_s} s after the start: until then a client of the old \
+            "no key is granted for {quarantine_s} s after {start}: until then a client of the old \
              cluster may rely on its hold"
         )
     };

@@ -75,7 +75,7 @@ pub(crate) fn check(input: &[u8]) -> bool {
     let Some((data, _directory)) = open_with(input) else { return false };
     let heritage =
         data.heritage().as_of(NOW_MS, 0).merge([&Heritage::of_settings(30_000, 0, NOW_MS)]);
-    heritage.terms(false);
+    heritage.terms(None);
     if let Some(promise) = data.promise() {
         heritage.successor(&promise.record, 30_000).kept();
     }

@@ -24,6 +24,9 @@ pub use crate::slots::{alone, beside_others};
 /// running executable's target directory is used.
 pub const BIN_DIR_VAR: &str = "LEASEHOLD_BIN_DIR";
 
+/// The variable, with its value, that lets a cluster on empty disks grant without an operator.
+pub const DISPOSABLE: (&str, &str) = ("LEASEHOLD_DISPOSABLE", "1");
+
 /// How often the state of another process is checked.
 pub const POLL: Duration = Duration::from_millis(10);
 

@@ -12,7 +12,7 @@ use super::say;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Nodes that start on empty disks may have lost a cluster whose clients \
-    still hold locks. Run this only if there was no such cluster. It waits up to --timeout for the \
+    still hold locks. Run this only if there was no such cluster; otherwise see `reopen`. It waits up to --timeout for the \
     nodes to start.")]
 pub(super) struct Args {
     #[command(flatten)]

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use leasehold::Client;
 use leasehold::admin::{
-    ClusterHealth, ClusterStatus, NodeHealth, NodeStatus, Problem, Role, ShardStatus,
+    ClusterHealth, ClusterStatus, MemberOperation, NodeHealth, NodeStatus, Problem, Quarantine,
+    Role, ShardStatus,
 };
 use leasehold::ids::{NodeId, ShardId};
 use leasehold_protocol::peer::legacy::{ROLLED_BACK, STUCK};
@@ -31,7 +32,7 @@ pub(super) enum Health {
     Degraded,
     /// Some shard has no room for new locks.
     Full,
-    /// The cluster was restored, and some shard grants nothing yet.
+    /// The cluster is new or was restored, and some shard grants nothing yet.
     Quarantined,
     /// Some shard has no leader with a majority: it grants nothing.
     NoMajority,
@@ -127,6 +128,8 @@ pub(super) struct Reported {
     pub(super) doubts: Option<String>,
     /// Whether every shard has the rules of 0.6.0, if the node that has answered knows.
     has_old_rules: Option<bool>,
+    /// The change of members that is under way. It is read only if the cluster is degraded.
+    pub(super) change: Option<MemberOperation>,
 }
 
 impl Reported {
@@ -143,7 +146,14 @@ impl Reported {
         };
         let knows_rules = take_note(Problem::UNKNOWN_RULES).is_none();
         let has_old_rules = knows_rules.then(|| take_note(Problem::OLD_RULES).is_some());
-        Ok(Self { name: client.cluster_name(), status: status?, health, doubts, has_old_rules })
+        Ok(Self {
+            name: client.cluster_name(),
+            status: status?,
+            health,
+            doubts,
+            has_old_rules,
+            change: None,
+        })
     }
 
     /// Returns the oldest release that knows the cluster's rules. Nodes before 0.8.0 do not tell.
@@ -203,6 +213,10 @@ pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported,
             }
         }
     }
+    if Verdict::of(&reported).health == Health::Degraded {
+        let members = tokio::time::timeout(DIRECT_MAX, client.admin().members()).await;
+        reported.change = members.ok().and_then(|members| members.ok()?.operation);
+    }
     Ok(reported)
 }
 
@@ -229,8 +243,10 @@ pub(super) struct Verdict {
     pub(super) nodes: BTreeMap<NodeId, NodeState>,
     /// Of the shards that have one with a majority.
     pub(super) leaders: BTreeMap<ShardId, NodeId>,
-    /// For how long some shard grants nothing after a restore.
-    quarantine: Duration,
+    /// Whether each shard has such a leader, which has applied the shard's first command.
+    pub(super) has_begun: bool,
+    /// The strictest one of the shards.
+    pub(super) quarantine: Quarantine,
     /// The first problem that makes the cluster unhealthy.
     problem: Option<String>,
     /// How many more nodes may fail without the loss of the quorum.
@@ -254,10 +270,12 @@ impl Verdict {
         }
         let problem = problems.next().map(|problem| problem.text.clone());
         let quarantine_ms = led.values().map(|part| part.quarantine_ms).max().unwrap_or(0);
-        let quarantine = Duration::from_millis(quarantine_ms.into());
+        let quarantine = Quarantine::decode(quarantine_ms);
+        let begun = led.values().filter(|part| part.applied_revision.0 > 0);
+        let has_begun = begun.count() == status.shards as usize;
         let health = if led.len() < status.shards as usize {
             Health::NoMajority
-        } else if !quarantine.is_zero() {
+        } else if quarantine_ms > 0 {
             Health::Quarantined
         } else if led.values().any(|part| part.is_full) {
             Health::Full
@@ -267,7 +285,7 @@ impl Verdict {
             Health::Degraded
         };
         let leaders = led.into_iter().map(|(shard, part)| (shard, part.leader)).collect();
-        Self { health, nodes, leaders, quarantine, problem, may_fail }
+        Self { health, nodes, leaders, has_begun, quarantine, problem, may_fail }
     }
 
     /// The judgement in one line.
@@ -281,8 +299,12 @@ impl Verdict {
             return text + &self.problems(&[NodeState::Stuck]) + &self.problems(&SHUT_OUT);
         }
         let mut text = format!("{healthy} of {of} nodes healthy, {}", self.led_by());
-        if self.health == Health::Quarantined {
-            text = format!("QUARANTINE: nothing is granted for {}; {text}", brief(self.quarantine));
+        if self.quarantine.closure.is_some() {
+            text =
+                format!("CLOSED: nothing is granted until an operator opens the cluster; {text}");
+        } else if self.health == Health::Quarantined {
+            let wait = brief(Duration::from_millis(self.quarantine.wait_ms.into()));
+            text = format!("QUARANTINE: nothing is granted for {wait}; {text}");
         } else if self.health == Health::Full {
             text = format!("FULL: new locks are refused; {text}");
         } else if let Some(problem) = self.problem.as_ref().filter(|_| healthy == of) {
@@ -439,6 +461,7 @@ mod tests {
             health: None,
             doubts: None,
             has_old_rules: None,
+            change: None,
         });
         (verdict.health, verdict.sentence())
     }
@@ -466,6 +489,7 @@ mod tests {
                 health,
                 doubts: None,
                 has_old_rules: None,
+                change: None,
             });
             (verdict.health, verdict.sentence(), verdict.may_fail)
         };
@@ -550,6 +574,7 @@ mod tests {
                 health: None,
                 doubts: None,
                 has_old_rules: None,
+                change: None,
             })
         };
         assert_eq!(judge(&status).health, Health::NoMajority);

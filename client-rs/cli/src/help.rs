@@ -45,6 +45,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
             "credentials",
             "backup",
             "end-quarantine",
+            "reopen",
             "transfer-leader",
             "spread-leaders",
             "whoami",

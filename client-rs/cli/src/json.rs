@@ -205,6 +205,7 @@ pub(super) const fn role(role: Role) -> &'static str {
 /// Returns a shard's status as JSON. The digest is a string, because a JSON number cannot carry 64
 /// bits safely.
 fn shard(shard: &ShardStatus) -> Value {
+    let quarantine = leasehold::admin::Quarantine::decode(shard.quarantine_ms);
     json!({
         "shard": shard.shard.0,
         "role": role(shard.role),
@@ -214,7 +215,8 @@ fn shard(shard: &ShardStatus) -> Value {
         "applied_index": shard.applied_index,
         "applied_revision": shard.applied_revision.0,
         "snapshot_index": shard.snapshot_index,
-        "quarantine_ms": shard.quarantine_ms,
+        "quarantine_ms": quarantine.wait_ms,
+        "is_closed": quarantine.closure.is_some(),
         "is_full": shard.is_full,
         "digest": format!("{:016x}", shard.digest),
     })

@@ -31,6 +31,7 @@ mod output;
 mod ping;
 mod pipe;
 mod policy;
+mod reopen;
 mod request_events;
 mod request_release;
 mod sessions;
@@ -127,8 +128,10 @@ enum Verb {
     Credentials,
     /// Create, verify and fetch backups
     Backup(backup::Args),
-    /// Let a new cluster grant locks without waiting for those of a lost one
+    /// Open a new installation, which then grants locks at once
     EndQuarantine(end_quarantine::Args),
+    /// Open a cluster that has lost its data, which then waits out the old leases
+    Reopen(reopen::Args),
     /// Move the leadership of a shard to another node
     TransferLeader(transfer_leader::Args),
     /// Spread the shard leaders evenly over the nodes
@@ -196,6 +199,7 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
         Verb::Credentials => asking(&options, credentials::run(&options)),
         Verb::Backup(args) => shared(backup::run(&options, args)),
         Verb::EndQuarantine(args) => shared(end_quarantine::run(&options, args)),
+        Verb::Reopen(args) => shared(reopen::run(&options, &args)),
         Verb::TransferLeader(args) => asking(&options, transfer_leader::run(&options, args)),
         Verb::SpreadLeaders => asking(&options, member::spread_leaders(&options)),
         Verb::Ping(args) => shared(ping::run(&options, args)),

@@ -24,7 +24,7 @@ const REASON_WAIT: Duration = Duration::from_secs(1);
 #[command(
     after_help = "The exit code is 0 if the cluster is healthy, 1 if a node or a link is missing or sick \
     but new locks are granted, and 122 if new locks are not granted: the cluster is unreachable, has \
-    no quorum, is full, or is in quarantine, as after a restore.\n\n\
+    no quorum, is full, is closed, or is in quarantine, as after a restore.\n\n\
     Without --wait-healthy, the exit code is also 1 if the nodes admit different clients."
 )]
 pub(super) struct Args {

@@ -35,6 +35,7 @@ pub use leasehold_protocol::member::{
     ShardProgress, Standing,
 };
 pub use leasehold_protocol::peer::MemberEntry;
+pub use leasehold_protocol::quarantine::{Closure, Quarantine};
 pub use leasehold_protocol::reply::{
     BackupReply as BackupPart, BackupShard, IdentityReply as Identity, NodeStatus, Role,
     SessionInfo, ShardStatus, StatusReply as ClusterStatus,
@@ -122,13 +123,25 @@ impl Admin {
         Ok(())
     }
 
-    /// Lets a new cluster grant keys, although it cannot know that it is the first with its files. If
-    /// clients of an earlier cluster still hold locks, those can then have two holders. Returns
-    /// whether the cluster was still waiting. Fails during the quarantine after a restore.
+    /// Opens a new installation, which then grants keys at once. If clients of an earlier cluster still
+    /// hold locks, those can have two holders. Returns whether the cluster was still waiting. Fails
+    /// during the quarantine after a restore.
     pub async fn end_quarantine(&self) -> Result<bool, Error> {
+        self.change_quarantine(Command::EndQuarantine).await
+    }
+
+    /// Opens a cluster that is closed after a loss of data. It grants keys once the old leases are over, by the
+    /// access policy that it has then, so apply the latest one first. Returns whether it is in quarantine.
+    pub async fn reopen(&self) -> Result<bool, Error> {
+        // The leader chooses the time.
+        self.change_quarantine(Command::ShortenQuarantine { remaining_ms: u32::MAX }).await
+    }
+
+    /// Sends the command to every shard. Returns whether any was in quarantine.
+    async fn change_quarantine(&self, command: Command) -> Result<bool, Error> {
         let mut was_waiting = false;
         for shard in (0..self.client.shards()).map(ShardId) {
-            let request = CommandRequest { shard, timeout_ms: 0, command: Command::EndQuarantine };
+            let request = CommandRequest { shard, timeout_ms: 0, command: command.clone() };
             match self.client.outcome(shard, Request::Command(request)).await {
                 Ok(_) => was_waiting = true,
                 Err(error) if error.code() == ErrorCode::ALREADY_BEGUN => {}

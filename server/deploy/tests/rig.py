@@ -107,6 +107,7 @@ class Isolated(unittest.TestCase):
         self.start(*self.enter, *node, stderr=subprocess.DEVNULL)
         status = functools.partial(self.inside, programs / "leasehold", "status", code=None)
         until("it is ready", lambda: "1 of 1 nodes healthy" in status())
+        self.inside(programs / "leasehold", "end-quarantine")
 
 
 class WithPodman(Isolated):

@@ -44,6 +44,7 @@ class Containers(WithPodman):
         self.inside(self.leaseholdd, "init", "--shared", "lock-1", "lock-2", "lock-3")
         compose = [sys.executable, "-m", "podman_compose", "--in-pod=false"]
         self.inside(*compose, "up", "-d")
+        self.operator("leasehold_default", "end-quarantine --timeout 1m")
         self.assertEqual(self.healthy("leasehold_default"), {1: "epoll", 2: "epoll", 3: "epoll"})
         self.podman("healthcheck", "run", "leasehold_lock-1_1")
         first = self.token("leasehold_default")
@@ -120,6 +121,7 @@ class Containers(WithPodman):
         self.assertEqual(self.probe(PODS[0], "readinessProbe"), "503")
         for pod in PODS[1:]:
             self.start_pod(pod)
+        self.operator("pods", "end-quarantine --timeout 1m")
         self.assertEqual(self.healthy("pods"), {1: "epoll", 2: "epoll", 3: "epoll"})
         first = self.token("pods")
 

@@ -11,10 +11,8 @@ import rig
 from machines import API, SANDBOX_IMAGE, TOOLS, Kubernetes, is_supported
 from rig import BASE, DIST, ROOT, WithPodman, built, run, until
 
-IMAGE, OLD_IMAGE = "localhost/leasehold:new", "localhost/leasehold:old"
-OLD_MANIFEST = ROOT / "bench/tests/compat/golden/40add644/kubernetes.yaml"
-OLD_PROGRAMS = ROOT / "target/releases/40add644"
-LAST, LAST_IMAGE = "e9399314", "localhost/leasehold:last"
+IMAGE = "localhost/leasehold:new"
+LAST, LAST_IMAGE = "d6d4e644", "localhost/leasehold:last"
 APP_IMAGE = "localhost/scheduler:1"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
@@ -52,13 +50,12 @@ class RealKubernetes(WithPodman):
         build = ["build", "--network=none", "--quiet", f"--build-arg=BASE={BASE}", "--tag"]
         self.podman(*build, IMAGE, DIST)
         old = f'FROM {BASE}\nCOPY leaseholdd leasehold /usr/local/bin/\nENTRYPOINT ["leaseholdd"]'
-        self.podman(*build, OLD_IMAGE, "--file=-", OLD_PROGRAMS, input=old)
         self.podman(*build, LAST_IMAGE, "--file=-", LAST_PROGRAMS, input=old)
         sandbox = f'FROM {BASE}\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]'
-        self.podman(*build, SANDBOX_IMAGE, "--file=-", OLD_PROGRAMS, input=sandbox)
+        self.podman(*build, SANDBOX_IMAGE, "--file=-", LAST_PROGRAMS, input=sandbox)
         app = f"FROM {IMAGE}\nCOPY scheduler.pl /usr/local/bin/scheduler"
         self.podman(*build, APP_IMAGE, "--file=-", ROOT / "server/deploy/tests", input=app)
-        images = [IMAGE, OLD_IMAGE, LAST_IMAGE, SANDBOX_IMAGE, APP_IMAGE]
+        images = [IMAGE, LAST_IMAGE, SANDBOX_IMAGE, APP_IMAGE]
         self.podman("save", "--multi-image-archive", "--output", archive, *images)
 
     def shell(self, script, **options):
@@ -107,9 +104,6 @@ class RealKubernetes(WithPodman):
         print(f"\n{action.__name__}: {time.monotonic() - began:.0f} s", end="", file=sys.stderr)
 
     def test_the_manual(self):
-        for action in [self.upgrade_from_the_old_manifest, self.drain]:
-            self.step(action)
-        self.start_again()
         for action in [
             self.install,
             self.lose_all_volumes,
@@ -277,24 +271,6 @@ class RealKubernetes(WithPodman):
         self.shell("helm -n locks uninstall leasehold")
         self.lose_all_volumes(then=helm)
 
-    def upgrade_from_the_old_manifest(self):
-        self.create_namespace()
-        manifest = OLD_MANIFEST.read_text().replace("leasehold:0.4.0", OLD_IMAGE)
-        self.shell(
-            f"{OLD_PROGRAMS}/leaseholdd init --shared leasehold-{{0,1,2}}.leasehold.locks.svc --tenant reports\n"
-            "kubectl -n locks create secret generic leasehold --from-file=leasehold/nodes/all\n"
-            "kubectl -n locks create secret generic old --from-file=leasehold/clients/reports"
-        )
-        self.kubectl("apply -f -", input=manifest)
-        self.kubectl("wait sts/leasehold --for=jsonpath={.status.readyReplicas}=3 --timeout=3m")
-        pod = manual(PAGE, "Connect an application").replace(IMAGE, OLD_IMAGE)
-        pod = re.sub(r".*envFrom.*\n", "", pod).replace("leasehold-client-reports", "old")
-        sourced = """[bash, -c, '. /etc/leasehold/env && exec "$@"', bash, leasehold,"""
-        self.start_holder(pod.replace("[leasehold,", sourced))
-        self.shell(manual("../CHANGELOG", "Upgrade from the manifest of 0.4.0"))
-        self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.pods()}, {IMAGE})
-        self.assertIn("leasehold-0.locks.svc", self.ops("status"))
-
     def install(self):
         self.create_namespace()
         self.assertIn("I hold the lock", self.shell(manual(PAGE, "Install")))
@@ -445,14 +421,10 @@ class RealKubernetes(WithPodman):
 
         choose_backup = step(1) if has_survivor else "backup=monday.backup\n"
         restored = self.shell(step(0) + choose_backup + step(2).replace(" --from ", " --longest-ttl 30s --from "))
-        config = self.home / "leasehold/nodes/all/config.toml"
-        floor = re.search(r"token-floor = \d+", restored)[0]
-        config.write_text(re.sub(r"token-floor = \d+\n", "", config.read_text()) + floor + "\n")
+        self.assertNotIn("token-floor", restored)
         self.shell(step(3))
-        self.assertIn("restored from a backup", self.ops("end-quarantine", code=None))
-        applied = self.shell(until_its_end(step(4)), code=None)
-        if confirmation := re.search(r"--replace \w+", applied):
-            self.shell(until_its_end(f"{step(4).rstrip()} {confirmation[0]}"))
+        self.assertIn("cannot be ended", self.ops("end-quarantine", code=None))
+        self.shell(until_its_end(step(4)))
 
         self.assertGreater(self.token(), old_token)
         as_tenant = f"--cert {tenant}/client.pem --cert-key {tenant}/client-key.pem"

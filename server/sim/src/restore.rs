@@ -102,11 +102,12 @@ pub(crate) async fn restore(old: &Rc<Cluster>, contents: &Contents) {
 
 /// Returns the record that the founders agree on.
 fn born(contents: &Contents, params: &Params, wait_ms: u32) -> BirthRecord {
-    let plan =
-        RestorePlan::new(contents, SimClock.wall_ms(), wait_ms).expect("no counter is at its end");
+    let plan = RestorePlan::new(contents, SimClock.wall_ms(), 0, wait_ms)
+        .expect("no counter is at its end");
     let heritage =
         Heritage::of_restore(PendingRestore { plan, ttl_ms: u32::MAX }, Edition::default());
-    let (token_base, restored) = heritage.terms(false);
+    let (token_base, restored) = heritage.terms(None);
+    let restored = Some(restored);
     BirthRecord { cluster: RESTORED, restored, ..record(params.nodes, params.shards, token_base) }
 }
 

@@ -98,6 +98,7 @@ fn need_of_command(command: &Command) -> Need<'_> {
             Need::Key(Right::Force, key)
         }
         Command::EndQuarantine => Need::Admin("end a quarantine"),
+        Command::ShortenQuarantine { .. } => Need::Admin("reopen the cluster"),
         // Nobody is kept from giving back.
         Command::Cancel { .. }
         | Command::Release { .. }
@@ -112,7 +113,6 @@ fn need_of_command(command: &Command) -> Need<'_> {
         | Command::EndDelay { .. }
         | Command::RecordRemaining { .. }
         | Command::ForgetRemaining { .. }
-        | Command::ShortenQuarantine { .. }
         | Command::HandOver
         | Command::Upgrade { .. }
         | Command::Member(_)

@@ -11,6 +11,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::quarantine::Quarantine;
 
 use super::diagnosis::{Published, VitalCells, Vitals};
 use super::settings::ActiveSettings;
@@ -76,8 +77,8 @@ pub struct ShardReport {
     pub purged_index: u64,
     /// Time since the leader last showed a sign of a majority.
     pub silence: Duration,
-    /// For how long no key is granted after a restore.
-    pub quarantine: Duration,
+    /// What is left of its quarantine.
+    pub quarantine: Quarantine,
     /// Whether this node would refuse what adds to the shard.
     pub is_full: bool,
     /// Whether the shard has the rules of 0.7.0.
@@ -100,7 +101,7 @@ struct Shard {
     begun: AtomicBool,
     purged_index: AtomicU64,
     silence_ms: AtomicU64,
-    quarantine_ms: AtomicU64,
+    quarantine_ms: AtomicU32,
     is_full: AtomicBool,
     is_upgraded: AtomicBool,
     unsupported_leases: AtomicU64,
@@ -315,7 +316,7 @@ impl Health {
         cell.begun.store(report.begun, Ordering::Relaxed);
         cell.purged_index.store(report.purged_index, Ordering::Relaxed);
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
-        cell.quarantine_ms.store(report.quarantine.as_millis() as u64, Ordering::Relaxed);
+        cell.quarantine_ms.store(report.quarantine.encode(), Ordering::Relaxed);
         cell.unsupported_leases.store(report.unsupported_leases, Ordering::Relaxed);
         cell.is_upgraded.store(report.is_upgraded, Ordering::Relaxed);
         cell.is_full.store(report.is_full, Ordering::Relaxed);
@@ -365,9 +366,10 @@ impl Health {
         reasons
     }
 
-    /// Returns whether any shard grants nothing because of a quarantine.
-    pub fn is_in_quarantine(&self) -> bool {
-        self.shards.iter().any(|shard| shard.quarantine_ms.load(Ordering::Relaxed) > 0)
+    /// Returns the strictest quarantine of the shards, if any has one.
+    pub fn quarantine(&self) -> Option<Quarantine> {
+        let of_shards = self.shards.iter().map(Shard::quarantine);
+        of_shards.filter(|it| it.wait_ms > 0).max_by_key(|quarantine| quarantine.encode())
     }
 
     /// Returns whether every shard still has the rules of 0.6.0, if this node knows.
@@ -396,8 +398,11 @@ impl Health {
     pub fn restrictions(&self) -> String {
         let mut lines = String::new();
         for (number, shard) in self.shards.iter().enumerate() {
-            let left_s = shard.quarantine_ms.load(Ordering::Relaxed).div_ceil(1_000);
-            if left_s > 0 {
+            let Quarantine { closure, wait_ms } = shard.quarantine();
+            let left_s = wait_ms.div_ceil(1_000);
+            if closure.is_some() {
+                let _ = writeln!(lines, "shard {number}: closed; `leasehold status` says why");
+            } else if left_s > 0 {
                 let _ = writeln!(
                     lines,
                     "shard {number}: in quarantine; no key is granted for {left_s} s"
@@ -471,9 +476,9 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_quarantine_seconds",
-        help: "Time left of a quarantine, in which no lock is granted; otherwise 0.",
+        help: "Time left of a quarantine, in which no lock is granted; otherwise 0. It stands still while the cluster is closed.",
         scale: 1e-3,
-        value: |shard| shard.quarantine_ms.load(Ordering::Relaxed),
+        value: |shard| shard.quarantine().wait_ms.into(),
     },
     ShardFamily {
         name: "leasehold_shard_full",
@@ -496,6 +501,10 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
 ];
 
 impl Shard {
+    fn quarantine(&self) -> Quarantine {
+        Quarantine::decode(self.quarantine_ms.load(Ordering::Relaxed))
+    }
+
     /// A node that is still catching up may not have seen the switch yet.
     fn has_old_rules(&self) -> Option<bool> {
         if self.is_upgraded.load(Ordering::Relaxed) {
@@ -545,7 +554,7 @@ mod tests {
         begun: true,
         purged_index: 5,
         silence: Duration::ZERO,
-        quarantine: Duration::ZERO,
+        quarantine: Quarantine::decode(0),
         is_full: false,
         is_upgraded: true,
         unsupported_leases: 0,
@@ -598,7 +607,7 @@ mod tests {
     #[test]
     fn a_ready_node_says_which_shards_grant_nothing_new() {
         let health = |report| health(&report);
-        let restored = health(ShardReport { quarantine: Duration::from_millis(1_001), ..GOOD });
+        let restored = health(ShardReport { quarantine: Quarantine::decode(1_001), ..GOOD });
         let full = health(ShardReport { is_full: true, ..GOOD });
         for (health, restriction) in [
             (health(GOOD), ""),

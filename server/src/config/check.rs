@@ -204,7 +204,7 @@ impl Config {
         problems.unless(!self.cluster.ephemeral || self.is_ephemeral(), "ephemeral", || {
             "needs rejoin and keep-dir".to_owned()
         });
-        let Self { cluster: Cluster { peers, rejoin: true, .. }, process, .. } = self else {
+        let Self { cluster: Cluster { peers, rejoin: true, .. }, .. } = self else {
             return;
         };
         problems.unless(has_cluster || peers.len() <= MEMBERS_MAX, "peers", || {
@@ -214,10 +214,6 @@ impl Config {
             format!(
                 "needs ids below {SEATS} in peers; a node that has rejoined keeps its configured id"
             )
-        });
-        problems.unless(process.first_start_file.is_some(), "rejoin", || {
-            "needs first-start-file, which prevents two holders after the loss of all disks"
-                .to_owned()
         });
     }
 

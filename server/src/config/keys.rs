@@ -309,7 +309,7 @@ pub const KEYS: &[Key] = &[
         summary: "Let a node that has lost its data replace itself",
         details: "A node that starts with an empty data directory \
             [returns under a new id](../operate/storage.md#when-a-node-comes-back-empty): node 3 as 1003, \
-            then as 2003. This needs at least three members with ids below 1000, and `first-start-file`.",
+            then as 2003. This needs at least three members with ids below 1000.",
         put: put!(cluster.rejoin = switch),
     },
     Key {
@@ -355,7 +355,8 @@ pub const KEYS: &[Key] = &[
         details: "The value is read only when the cluster is created. Fencing tokens start above \
             this value, and above the Unix time in milliseconds times 1024. A cluster that is created \
             later with the same value starts higher still. Set \
-            it when you replace a lost cluster and the clock may be behind. The node then also \
+            it when you replace a lost cluster and the clock may be behind, or when `restore` or `doctor` \
+            names a value. The node then also \
             accepts a clock that is earlier than its build date.",
         put: put!(cluster.token_floor = |text| number(text, 0, 1 << 62)),
     },
@@ -431,14 +432,12 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Text,
         placeholder: "FILE",
-        fallback: Fallback::Unset("a new cluster always grants locks at once"),
+        fallback: Fallback::Unset("none"),
         unit: "",
-        range: "a path; the file need not exist",
-        summary: "File that lets a new cluster grant locks at once",
-        details: "With this key, nodes that have [lost all their \
-            disks](../operate/restore.md#if-all-disks-are-lost) grant nothing for `ttl-max-s`. \
-            `init` writes the file, which is valid for an hour and for one start.",
-        put: put!(process.first_start_file = |text| path(text).map(Some)),
+        range: "a path",
+        summary: "Has no effect",
+        details: "No file opens a new cluster: run `leasehold end-quarantine`.",
+        put: |_, _| Ok(()),
     },
     Key {
         name: "rollback-to",

@@ -3,14 +3,11 @@
 use super::{Check, Finding};
 use crate::config::{Config, HERITAGE_FILE};
 use crate::env::Clock as _;
-use crate::identity::{FirstStart, Heritage, KEPT, token_base};
+use crate::identity::{Heritage, KEPT, is_ahead};
 use crate::rt::clock::OsClock;
 
-const FIRST_START: Check = Check("first-start");
 const LOSS: Check = Check("loss-of-all-disks");
 const IF_LOST: &str = "if all data directories are lost";
-const SET_KEEP_DIR: &str = "set keep-dir on every node, to a directory outside data-dir that the service may \
-                            write: docs/operate/storage.md#mount-the-storage";
 
 /// Checks a member.
 pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
@@ -31,35 +28,14 @@ pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
             )
         });
     }
-    if process.keep_dir.is_some() {
-        return findings;
-    }
-    let grants = format!("{IF_LOST}, a new cluster grants locks that clients still hold");
-    match &process.first_start_file {
-        None if process.join => {}
-        None => findings.push(FIRST_START.warning(
-            grants,
-            "set first-start-file = \"/etc/leasehold/first-start\" on every \
-             node, without making that file: docs/operate/restore.md#if-all-disks-are-lost",
-        )),
-        Some(file) if FirstStart::read(file).is_valid(wall_ms) => {
-            let remedy =
-                format_args!("delete {}, or wait an hour until it expires", file.display());
-            findings.push(FIRST_START.warning(grants, remedy));
-        }
-        Some(_) => {}
-    }
-    // A little more than a clock's usual error, in tokens.
-    let next_base = token_base(wall_ms + 60_000, cluster.token_floor);
-    if let Some(base) = kept.map(|it| it.token_base).filter(|base| *base > next_base) {
+    // `keep-dir` remembers the tokens, unless it is lost too.
+    let is_exposed = |base: &u64| is_ahead(*base, wall_ms, cluster.token_floor);
+    if let Some(base) = kept.map(|kept| kept.token_base).filter(is_exposed) {
+        let if_lost = if process.keep_dir.is_some() { "if keep-dir is lost too" } else { IF_LOST };
         findings.push(LOSS.warning(
-            format_args!("the tokens are ahead of the clock; {IF_LOST}, they fall"),
-            format_args!("set token-floor = {base} on every node, and restart them one at a time"),
+            format_args!("the tokens are ahead of the clock; {if_lost}, they fall"),
+            format_args!("set token-floor = {base} on every node"),
         ));
-    } else if cluster.rejoin {
-        let what =
-            format_args!("{IF_LOST}, so is the access policy, and revoked credentials work again");
-        findings.push(LOSS.warning(what, SET_KEEP_DIR));
     }
     findings
 }

@@ -29,9 +29,10 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
                 ),
                 "check that its volume is mounted",
             ),
-        Verdict::Unknown if dir.has_cluster => {
-            MEMBERSHIP.warning(unknown, "compare peers with `leasehold member list`")
-        }
+        Verdict::Unknown if dir.has_cluster => MEMBERSHIP.failure(
+            format_args!("there are several clusters: {unknown}, which has data of its own"),
+            "keep the data of only one: docs/operate/troubleshoot.md#several-clusters",
+        ),
         Verdict::Unknown if config.process.join => MEMBERSHIP
             .warning(unknown, format_args!("start the node, and {add} or `member replace`")),
         Verdict::Unknown => {
@@ -76,7 +77,8 @@ fn new_node(command: &str) -> String {
     format!("start a node with a new id and an empty data directory (`leaseholdd {command}`)")
 }
 
-/// Reports why the running node waits.
-pub(super) fn waits(reason: &str) -> Finding {
-    MEMBERSHIP.warning("the node runs, but has no working cluster", reason)
+/// Reports why the running node waits. For an empty node, that may be part of an ordinary start.
+pub(super) fn waits(reason: &str, has_cluster: bool) -> Finding {
+    let level = if has_cluster { Check::failure } else { Check::warning };
+    level(MEMBERSHIP, "the node runs, but has no working cluster", reason)
 }

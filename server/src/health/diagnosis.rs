@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use leasehold_protocol::health::{HealthReply, LinkHealth, NodeHealth, Problem};
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::quarantine::Quarantine;
 
 use super::kind::Kind;
 use super::link::OVERDUE;
 use super::reports::{REPORT_AGE_MS_MAX, Reports, hangs};
 use super::series::{from_micros, millis};
 use crate::admin::Diagnosis;
+use crate::identity::QuarantineAdvice;
 use crate::quorum::{self, Flaw, Refusal};
 use crate::raft::is_clearly_slower;
 use crate::raft::peers::Rejection;
@@ -80,16 +82,8 @@ pub(super) fn lost_majority(emptied: &[NodeId], reason: String) -> Problem {
 }
 
 /// Says why nothing is granted, and what an operator must do meanwhile.
-pub(super) fn quarantine(is_restored: bool) -> Problem {
-    let why = "the cluster is in quarantine: it grants nothing while locks of an earlier cluster may be valid";
-    let end = if is_restored {
-        ". If that had an access policy, an operator must apply it again now with `leaseholdd tenant \
-         apply`, unless that is done, or what was revoked since the backup works again: docs/operate/restore.md"
-    } else {
-        ". If there was none, run `leasehold end-quarantine`. If there was one, restore its backup, or else \
-         apply its access policy again now, because revoked credentials may work again: docs/operate/restore.md"
-    };
-    Kind::Quarantine.warning(&[], format!("{why}{end}"))
+pub(super) fn quarantine(quarantine: Quarantine) -> Problem {
+    Kind::Quarantine.warning(&[], QuarantineAdvice(quarantine.closure).to_string())
 }
 
 /// Describes a peer that fails the handshake. If the secrets or the CAs differ, each side could blame
@@ -97,7 +91,7 @@ pub(super) fn quarantine(is_restored: bool) -> Problem {
 pub(super) fn refusal(node: NodeId, rejection: Rejection, is_accepted: bool) -> Option<Problem> {
     let (kind, why) = match rejection {
         Rejection::ForeignDisk => {
-            (Kind::WipedNode, "its data directory was wiped, or is not its own")
+            (Kind::WipedNode, "its data directory was wiped or restored, or is not its own")
         }
         Rejection::Rejoins => (
             Kind::WipedNode,

@@ -35,7 +35,7 @@ kinds! {
     RevokedNode = "revoked_node", EXAMINE_NODE;
     RefusedNode = "refused_node", EXAMINE_NODE;
     LostMajority = "lost_majority", "empty no node before you have read docs/operate/restore.md";
-    Quarantine = Problem::QUARANTINE, "`leasehold status` shows how long it lasts";
+    Quarantine = Problem::QUARANTINE, "take the step that it names, if any; `leasehold status` shows how long the wait lasts";
     RecoveryRisk = "recovery_risk", "correct the setting that the warning names; if a write has failed, make the keep-dir writable";
     SlowFailover = "slow_failover", "raise the TTLs, or see docs/operate/tune.md#fast-failover";
     IncompleteReload = "incomplete_reload", "read that node's log, and reload or restart it";

@@ -55,8 +55,6 @@ pub struct Monitor<E: Env> {
     pub core: usize,
     /// The node's settings.
     pub profile: Profile,
-    /// Whether the cluster replaces a known one, so that nobody may end its quarantine.
-    pub is_restored: bool,
     /// The core's groups. Core 0 has that of shard 0 first.
     pub groups: Vec<Rc<Group<E>>>,
     /// The core's connections.
@@ -259,7 +257,7 @@ impl<E: Env> Monitor<E> {
         }
         let problems = &mut diagnosis.reply.problems;
         problems.extend(self.refusals().chain(known.agreement.problems(now)));
-        problems.extend(health.is_in_quarantine().then(|| quarantine(self.is_restored)));
+        problems.extend(health.quarantine().map(quarantine));
         problems.sort_by_key(|problem| !problem.degrades);
         known.log.update(&diagnosis.reply.problems, now);
         health.publish(Published {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use leasehold_protocol::birth::{BirthRecord, Restored};
 use leasehold_protocol::ids::{ClusterId, NodeId};
+use leasehold_protocol::quarantine::{Closure, Quarantine};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::file::{self, FileError, FileKind};
@@ -86,7 +87,7 @@ pub struct Heritage {
     pub dated_ms: u64,
     /// The longest TTL that any member has allowed. A session keeps its TTL when the limit is lowered.
     pub ttl_ms: u32,
-    /// The cluster's own quarantine, until that is over.
+    /// The cluster's own quarantine, encoded, until that is over.
     pub quarantine_ms: u32,
     /// The node's copy of the access policy.
     pub policy: Edition,
@@ -179,7 +180,7 @@ impl Heritage {
             token_bound: all.iter().map(|record| record.token_bound).max().unwrap_or(0),
             dated_ms: self.dated_ms,
             ttl_ms: of_latest().chain(of_no_cluster).map(|record| record.ttl_ms).max().unwrap_or(0),
-            quarantine_ms: of_latest().map(|record| record.quarantine_ms).max().unwrap_or(0),
+            quarantine_ms: merge_quarantines(of_latest().map(|record| record.quarantine())),
             policy,
             restore: restore.map(|(restore, _)| restore),
             restored_floor,
@@ -194,26 +195,31 @@ impl Heritage {
             || descent.any(|(ancestor, last)| ancestor == cluster && edition.number <= last)
     }
 
-    /// Returns the token base of the next cluster, and its quarantine. Only a first start has none.
-    pub fn terms(&self, is_first_start: bool) -> (u64, Option<Restored>) {
+    /// Returns the cluster's own quarantine.
+    pub const fn quarantine(&self) -> Quarantine {
+        Quarantine::decode(self.quarantine_ms)
+    }
+
+    /// Returns the token base of the next cluster, and its quarantine.
+    pub fn terms(&self, closure: Option<Closure>) -> (u64, Restored) {
         let token_base = self.token_bound.saturating_add(self.is_known().into());
+        let unfinished_ms = self.quarantine().wait_ms;
+        let longest_ms = quarantine_ms(self.ttl_ms, 0).max(unfinished_ms);
         // Nothing may be granted before every shard enforces the policy.
         let least_ms = if self.policy.number > 0 { POLICY_WAIT_MS } else { 0 };
-        if let Some(PendingRestore { plan, ttl_ms }) = self.restore {
-            let longest_ms = quarantine_ms(self.ttl_ms, 0).max(self.quarantine_ms);
-            // Another founder may remember a longer TTL than the node that ran the command.
-            let is_covered = self.ttl_ms.max(self.quarantine_ms) <= ttl_ms;
-            let wait_ms =
-                plan.restored.quarantine_ms.max(if is_covered { least_ms } else { longest_ms });
-            return (
-                token_base.max(plan.token_floor),
-                Some(Restored { quarantine_ms: wait_ms, ..plan.restored }),
-            );
-        }
-        let quarantine_ms = quarantine_ms(self.ttl_ms, 0).max(self.quarantine_ms).max(least_ms);
-        let restored =
-            Restored { from: self.cluster, lease_base: 0, revision_base: 0, quarantine_ms };
-        (token_base, (self.is_known() || !is_first_start).then_some(restored))
+        let encode = |wait_ms| Quarantine { closure, wait_ms }.encode();
+        let Some(PendingRestore { plan, ttl_ms }) = self.restore else {
+            let quarantine_ms = encode(longest_ms.max(least_ms));
+            let restored =
+                Restored { from: self.cluster, lease_base: 0, revision_base: 0, quarantine_ms };
+            return (token_base, restored);
+        };
+        // Another founder may remember a longer TTL than the node that ran the command.
+        let is_covered = self.ttl_ms.max(unfinished_ms) <= ttl_ms;
+        let wait_ms =
+            plan.restored.quarantine_ms.max(if is_covered { least_ms } else { longest_ms });
+        let restored = Restored { quarantine_ms: encode(wait_ms), ..plan.restored };
+        (token_base.max(plan.token_floor), restored)
     }
 
     /// Returns what the members of a cluster that was founded from this record pass on.
@@ -247,9 +253,13 @@ impl Heritage {
         }
     }
 
-    /// Returns whether this is a later cluster than that of `record`, with higher tokens.
+    /// Returns whether this is a later cluster than that of `record`, with higher tokens. Nodes that have
+    /// started without their volumes replace nothing until an operator opens their cluster.
     pub fn supersedes(&self, record: &BirthRecord) -> bool {
+        let is_accident =
+            self.quarantine().closure == Some(Closure::Empty) && !self.descends_from(record);
         self.name == record.name
+            && !is_accident
             && self.cluster != record.cluster
             && self.token_base > record.token_base
     }
@@ -263,16 +273,17 @@ impl Heritage {
     pub fn kept(&self) -> Option<Kept> {
         let Self { name, cluster, token_base, .. } = self.clone();
         // Without the quarantine's margin, which is added again.
-        let ttl_ms = self.ttl_ms.max(self.quarantine_ms / 1_000 * 1_000);
+        let ttl_ms = self.ttl_ms.max(self.quarantine().wait_ms / 1_000 * 1_000);
         self.is_known().then_some(Kept { name, cluster, token_base, ttl_ms })
     }
 
-    pub(super) fn load(dir: &Path) -> Result<Option<Self>, FileError> {
+    /// Reads the files in a directory, if it has any.
+    pub fn load(dir: &Path) -> Result<Option<Self>, FileError> {
         Ok(match (file::load::<Self>(dir, HERITAGE_FILE, FileKind::Heritage)?, Kept::load(dir)?) {
             // Release 0.6.0 may have run in between.
             (Some(own), Some(kept)) if kept.token_base > own.token_base => Some(kept.into()),
             (Some(own), Some(kept))
-                if kept.cluster == own.cluster && kept.ttl_ms > own.quarantine_ms =>
+                if kept.cluster == own.cluster && kept.ttl_ms > own.quarantine().wait_ms =>
             {
                 Some(Self { ttl_ms: own.ttl_ms.max(kept.ttl_ms), ..own })
             }
@@ -288,6 +299,15 @@ impl Heritage {
             _ => Ok(()),
         }
     }
+}
+
+/// Merges what the nodes of one cluster have stored. One that saw the cluster open outweighs those that were down.
+fn merge_quarantines(stored: impl Iterator<Item = Quarantine>) -> u32 {
+    let merged = stored.reduce(|one, other| Quarantine {
+        closure: one.closure.and(other.closure),
+        wait_ms: one.wait_ms.max(other.wait_ms),
+    });
+    merged.unwrap_or_default().encode()
 }
 
 impl From<Kept> for Heritage {

@@ -31,9 +31,10 @@ pub enum Reason {
     /// A cluster runs, and has no place for this data directory.
     #[error(
         "waits for admission: the cluster runs without this data directory, which was wiped or replaced, \
-         and must not vote. Check the mount, or add the node under a new id: docs/operate/members.md"
+         and must not vote. Check the mount, or replace the node with `leaseholdd node add --replace {0}`: \
+         docs/operate/members.md"
     )]
-    Outside,
+    Outside(NodeId),
     /// The node is not among the last known members.
     #[error(
         "this node was removed from its cluster; stop it, or add it under a new id: docs/operate/members.md"
@@ -57,6 +58,32 @@ pub enum Reason {
          stopped, and started with an empty data-dir, which ends all locks"
     )]
     Restore(NodeId),
+    /// The node's data is that of fewer nodes than a majority of `peers`, so the others could be a second cluster.
+    #[error(
+        "data-dir or keep-dir belongs to a cluster of {}, but peers lists {}, which could be several clusters, so this node \
+         grants nothing. To keep its data, start the other nodes with an empty data-dir and `join = true`, and run \
+         `leasehold member add` for each; or list only its members in peers. Otherwise stop all nodes, and empty \
+         every data-dir and keep-dir: docs/operate/troubleshoot.md#several-clusters",
+        nodes(.members), nodes(.peers)
+    )]
+    OtherPeers {
+        /// The members by its data.
+        members: Vec<NodeId>,
+        /// The nodes in `peers`.
+        peers: Vec<NodeId>,
+    },
+    /// A peer has the data of another cluster, and this node's has no quorum.
+    #[error(
+        "there are several clusters: node {0} has the data of another one than this node. If either has started \
+         without its volume, mount that, and restart the node: docs/operate/troubleshoot.md#several-clusters"
+    )]
+    OtherCluster(NodeId),
+    /// A restore has put the tokens ahead of the clock, and nothing would remember that.
+    #[error(
+        "the restored fencing tokens are ahead of the clock, and would fall if all data were lost again. Add \
+         `token-floor = {0}` to every node's configuration, and restart the nodes: {PAGE}#protect-the-new-tokens"
+    )]
+    TokenFloor(u64),
     /// Settings or identities do not fit together.
     #[error("{0}; correct that, and restart the node")]
     Conflict(String),
@@ -87,6 +114,8 @@ pub struct Missing {
     pub silent: Vec<NodeId>,
     /// Those that have no data.
     pub empty: Vec<NodeId>,
+    /// The one among them on which a restore is pending, if any.
+    pub restored: Option<NodeId>,
     /// Those that still have theirs.
     pub survivors: Vec<NodeId>,
     /// How to go on if no data comes back.
@@ -98,7 +127,7 @@ pub struct Missing {
 pub enum Remedy {
     /// Run `leaseholdd bootstrap`.
     Bootstrap,
-    /// Empty the survivors.
+    /// Empty the survivors. A pending restore or `keep-dir` has all that they know.
     EmptySurvivors,
     /// Start more machines.
     MoreMachines,
@@ -111,10 +140,16 @@ pub enum Remedy {
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let silent = nodes(&self.silent);
-        let empty = nodes(&self.empty);
-        if self.survivors.is_empty() {
+        if let Some(restored) = self.restored {
+            let awaited = nodes(&[&self.survivors[..], &self.silent].concat());
+            write!(
+                f,
+                "node {restored} was restored, and waits until {awaited} runs without old data"
+            )?;
+        } else if self.survivors.is_empty() {
             write!(f, "the cluster's birth waits for {silent}")?;
         } else {
+            let empty = nodes(&self.empty);
             write!(
                 f,
                 "too many nodes have lost their data for a majority (empty: {empty}; missing: {silent})"
@@ -133,19 +168,14 @@ impl fmt::Display for Missing {
                     nodes(&self.survivors)
                 )
             }
-            Remedy::MoreMachines => {
-                write!(
-                    f,
-                    "start new machines at their addresses, and then apply the access policy again"
-                )
-            }
+            Remedy::MoreMachines => write!(f, "start new machines at their addresses"),
             Remedy::Recover(node) => {
                 write!(
                     f,
                     "keep the data of node {node}, and restore from it with `leaseholdd salvage`"
                 )
             }
-            Remedy::Restore => write!(f, "restore a backup"),
+            Remedy::Restore => write!(f, "restore a backup, or without one, start new machines"),
         }?;
         write!(f, ": {PAGE}")
     }

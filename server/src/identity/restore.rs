@@ -42,17 +42,29 @@ pub struct Exhausted;
 
 impl RestorePlan {
     /// Creates the plan from what is known of the old cluster, for a new one that grants nothing
-    /// for `quarantine_ms`.
+    /// for `quarantine_ms`. `configured_floor` is the key `token-floor`.
     ///
     /// The old cluster may have granted tokens after the backup, and so may clusters that were
-    /// restored from the same backup earlier. For how long is not known, because the clock of the
-    /// backup may have been wrong. So the longest possible time counts.
-    pub fn new(old: &Contents, wall_ms: u64, quarantine_ms: u32) -> Result<Self, Exhausted> {
+    /// restored from the same backup earlier. If their tokens followed the clock, the new ones do too,
+    /// so that no later loss of data can lower them. Otherwise one of the clocks is wrong, and the
+    /// longest possible time since the backup counts.
+    pub fn new(
+        old: &Contents,
+        wall_ms: u64,
+        configured_floor: u64,
+        quarantine_ms: u32,
+    ) -> Result<Self, Exhausted> {
         let shards = || old.shards.iter().map(|shard| shard.about);
         let last_token = shards().map(|about| about.last_token.0).max().unwrap_or(0);
         let last_lease = shards().map(|about| about.last_lease.0).max().unwrap_or(0);
         let revision = shards().map(|about| about.revision.0).max().unwrap_or(0);
-        let token_floor = advance(outrun(last_token, wall_ms), BIRTHS_MS);
+        let by_clock = token_base(wall_ms, configured_floor);
+        let is_dated_later = old.header.wall_ms > wall_ms.saturating_add(CLOCKS_DIFFER_MS);
+        let token_floor = if last_token < by_clock && !is_dated_later {
+            by_clock
+        } else {
+            advance(outrun(last_token, wall_ms), BIRTHS_MS).max(by_clock)
+        };
         if last_token >= BASE_MAX || last_lease.max(revision) >= 1 << 61 {
             return Err(Exhausted);
         }
@@ -83,6 +95,11 @@ pub fn token_base(wall_ms: u64, token_floor: u64) -> u64 {
     let wall_ms = wall_ms.min(1 << 52);
     let from_floor = if token_floor == 0 { 0 } else { outrun(token_floor, wall_ms) };
     from_floor.max(wall_ms << TOKEN_RATE_BITS)
+}
+
+/// Returns whether a cluster that knew only its clock and `token_floor` would start below this token.
+pub fn is_ahead(token: u64, wall_ms: u64, token_floor: u64) -> bool {
+    token > token_base(wall_ms.saturating_add(CLOCKS_DIFFER_MS), token_floor)
 }
 
 /// Returns for how long a new cluster must grant nothing, in milliseconds, if no client of the old
@@ -125,7 +142,7 @@ mod tests {
 
     #[test]
     fn every_counter_goes_on_above_the_highest_of_all_shards() {
-        let plan = RestorePlan::new(&old([7, 9_000]), NOW_MS, 4).unwrap();
+        let plan = RestorePlan::new(&old([7, 9_000]), NOW_MS, 0, 4).unwrap();
         assert!(plan.token_floor > 9_000);
         assert_eq!(plan.restored.lease_base, 50 + COUNTER_STEP);
         assert_eq!(plan.restored.revision_base, 101 + COUNTER_STEP);
@@ -137,18 +154,38 @@ mod tests {
     fn what_the_old_cluster_granted_after_the_backup_is_outrun() {
         let ahead = 1 << 60;
         let day_ms = 86_400_000;
-        let plan = RestorePlan::new(&old([ahead, 0]), EPOCH_MS + day_ms, 0).unwrap();
+        let plan = RestorePlan::new(&old([ahead, 0]), EPOCH_MS + day_ms, 0, 0).unwrap();
         assert!(plan.token_floor > ahead + (day_ms << 10));
-        let plan = RestorePlan::new(&old([BASE_MAX - 1, 0]), NOW_MS, 0).unwrap();
+        let plan = RestorePlan::new(&old([BASE_MAX - 1, 0]), NOW_MS, 0, 0).unwrap();
         assert_eq!(plan.token_floor, BASE_MAX);
-        assert_eq!(RestorePlan::new(&old([BASE_MAX, 0]), NOW_MS, 0), Err(Exhausted));
+        assert_eq!(RestorePlan::new(&old([BASE_MAX, 0]), NOW_MS, 0, 0), Err(Exhausted));
     }
 
     #[test]
     fn a_second_restore_from_the_same_backup_starts_above_the_first_ones_tokens() {
         let hour_ms = 3_600_000;
-        let floor = |wall_ms| RestorePlan::new(&old([7, 9]), wall_ms, 0).unwrap().token_floor;
+        let floor = |wall_ms| RestorePlan::new(&old([7, 9]), wall_ms, 0, 0).unwrap().token_floor;
         assert!(floor(NOW_MS + hour_ms) >= floor(NOW_MS) + (hour_ms << TOKEN_RATE_BITS));
+    }
+
+    #[test]
+    fn tokens_leave_the_clock_only_if_the_backup_contradicts_it() {
+        let hour_ms = 3_600_000;
+        let now_ms = EPOCH_MS + 1_000 * hour_ms;
+        let (usual, high) = (token_base(now_ms - 2 * hour_ms, 0) + 5, 1 << 60);
+        for (case, last_token, dated_ms, configured_floor, stays) in [
+            ("right clocks", usual, now_ms - hour_ms, 0, true),
+            ("a date in the future", usual, now_ms + hour_ms, 0, false),
+            ("tokens ahead of the clock", high, now_ms - hour_ms, 0, false),
+            ("the same with their floor", high + 5, now_ms - hour_ms, high, true),
+        ] {
+            let mut old = old([last_token, 0]);
+            old.header.wall_ms = dated_ms;
+            let floor = RestorePlan::new(&old, now_ms, configured_floor, 0).unwrap().token_floor;
+            assert!(floor > last_token + (hour_ms << TOKEN_RATE_BITS), "{case}");
+            assert_eq!(!is_ahead(floor, now_ms, configured_floor), stays, "{case}");
+            assert!(!is_ahead(floor, now_ms, floor), "{case}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! |---|---|---|---|
 //! | has data | its cluster has no quorum, and was replaced | `NewId` if the data is ephemeral; otherwise `Retire` | `member` |
 //! | | its rejoin was aborted | `NewId` | |
+//! | | its members are no majority of `peers` | wait, and name a remedy | |
 //! | | too few voters have their data | wait, and name a remedy | |
 //! | | anything else | `Run`, with a warning if a peer's cluster descends from its own | |
 //! | is empty | a record that names its directory | `Promise` | `empty` |
@@ -23,6 +24,9 @@
 //! members. The founders were all empty at one moment, so the old cluster had lost its majority, and it
 //! cannot admit anybody without one. They know its last members, because a majority stores each change
 //! before that takes effect (`member::driver`).
+//!
+//! Empty nodes cannot tell a first start from a disaster. So their cluster is *closed*, and grants nothing until
+//! an operator opens it, unless a majority of them remembers its predecessor (`bootstrap`).
 //!
 //! A node gives a promise up only with its directory's identity, which is as safe as a reboot.
 //! `server/sim/tests/start` searches all orders of these steps.
@@ -56,6 +60,7 @@ pub const PATIENCE: Duration = Duration::from_secs(3);
 const STALLED_AFTER: Duration = PATIENCE.saturating_mul(MEMBERS_MAX as u32 + 1);
 
 /// All that a decision depends on.
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent of each other")]
 pub struct Facts<'a> {
     /// The key `node-id`. After a rejoin, the node has another id in Raft.
     pub configured_id: NodeId,
@@ -71,8 +76,10 @@ pub struct Facts<'a> {
     pub is_rejoin_aborted: bool,
     /// Whether the data directory is marked by an earlier `Retire`.
     pub is_retired: bool,
-    /// Whether nothing suggests an earlier cluster (`first_start`).
-    pub is_first_start: bool,
+    /// Whether the node belongs to `dev`, `test-node` or a test, whose clusters need no opening.
+    pub is_disposable: bool,
+    /// Whether the key `permissions` is set.
+    pub has_permissions: bool,
     /// For how long the node has been waiting for a bootstrap.
     pub waited: Duration,
     /// The wall clock, in Unix milliseconds.

@@ -2,6 +2,7 @@
 //! so that the search over all starts can call it.
 
 use leasehold_protocol::birth::BirthRecord;
+use leasehold_protocol::quarantine::Quarantine;
 
 use super::heritage::{Heritage, PendingRestore, Roster};
 
@@ -25,7 +26,6 @@ impl Loaded {
 
 /// What a node has learnt since it last stored its heritage.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the facts are independent of each other")]
 pub struct Learnt {
     /// The longest TTL that a peer has announced.
     pub announced_ttl_ms: u32,
@@ -33,8 +33,8 @@ pub struct Learnt {
     pub roster: Option<Roster>,
     /// Whether it has all that its cluster has decided lately.
     pub is_current: bool,
-    /// Whether its cluster grants locks.
-    pub is_quarantine_over: bool,
+    /// What is left of its cluster's quarantine.
+    pub quarantine: Option<Quarantine>,
     /// Whether it has the data of a cluster.
     pub is_member: bool,
     /// Whether it has seen a cluster work.
@@ -56,8 +56,13 @@ impl Heritage {
         if is_roster_newer {
             updated.roster = learnt.roster;
         }
-        if learnt.is_quarantine_over {
-            updated.quarantine_ms = 0;
+        match learnt.quarantine {
+            Some(Quarantine { wait_ms: 0, .. }) => updated.quarantine_ms = 0,
+            // The whole wait stays, so that the file is not written for every second of it.
+            Some(Quarantine { closure: None, .. }) => {
+                updated.quarantine_ms = self.quarantine().wait_ms
+            }
+            _ => {}
         }
         // A restore needs an empty directory, so whoever has put data back has called it off.
         if learnt.is_member {

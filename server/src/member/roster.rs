@@ -4,6 +4,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use leasehold_protocol::ids::{DiskId, NodeId};
 use leasehold_protocol::member::Standing;
+use leasehold_protocol::quarantine::Quarantine;
 
 use super::Membership;
 use crate::env::Env;
@@ -44,9 +45,10 @@ impl<E: Env> Membership<E> {
         self.shard.known_leader().is_some()
     }
 
-    /// Returns whether the cluster's quarantine is over.
-    pub fn grants(&self) -> bool {
-        self.shard.state().borrow().begun() && self.shard.quarantine_left().is_zero()
+    /// Returns what is left of the cluster's quarantine, if this node knows.
+    pub fn quarantine(&self) -> Option<Quarantine> {
+        let has_begun = self.shard.state().borrow().begun();
+        has_begun.then(|| self.shard.quarantine())
     }
 
     /// Returns whether a majority of the voters has stored the change that is under way. Otherwise those

@@ -141,7 +141,7 @@ pub(super) async fn forward<E: Env>(
 
 fn shard_status<E: Env>(shard: &Rc<Shard<E>>, peers: &Peers<E>) -> ShardStatus {
     let raft = shard.group().status();
-    let quarantine_ms = shard.quarantine_left().as_millis() as u32;
+    let quarantine_ms = shard.quarantine().encode();
     let state = shard.state().borrow();
     ShardStatus {
         shard: shard.id(),

@@ -251,7 +251,6 @@ impl<H: Host> Running<H> {
         let monitor = Monitor {
             core: self.router.core(),
             profile: wiring.setup.profile.clone(),
-            is_restored: beginning.restored.is_some_and(|it| it.is_from_known_cluster()),
             groups: self.shards.iter().map(|shard| Rc::clone(shard.group())).collect(),
             peers: Rc::clone(&self.base.peers),
             wal: self.wal.clone(),

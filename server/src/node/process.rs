@@ -16,13 +16,13 @@ use super::setup::{Limits, Setup};
 use super::wiring::{ToCore, Wiring};
 use super::{backup, notify, open_files, publish, run_core};
 use crate::admin::{self, Counter, Gauge, Metrics, Phase};
-use crate::config::Config;
+use crate::config::{Config, DISPOSABLE_VAR};
 use crate::disk::segment::is_in_memory;
 use crate::disk::sigbus;
 use crate::error::NodeError;
 use crate::exit::Exit;
 use crate::health::Profile;
-use crate::identity::{DataDir, DataDirError, FirstStart, Settings};
+use crate::identity::{DataDir, DataDirError, Settings};
 use crate::policy::Enforcer;
 use crate::raft::Timings;
 use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
@@ -124,7 +124,6 @@ fn setup(
     let enforcer = Enforcer::open(access.clone(), tls, &dirs).map_err(NodeError::Damaged)?;
     let peers: BTreeMap<_, _> =
         cluster.peers.iter().map(|(node, at)| (*node, at.to_string())).collect();
-    let first_start = process.first_start_file.as_deref().map(FirstStart::read);
     if process.rescue_token_file.is_some() {
         tracing::warn!(
             "the token in rescue-token-file is an administrator's; remove the key after use"
@@ -153,7 +152,8 @@ fn setup(
             ttl_ms_max: cluster.ttl_ms_max(),
             token_floor: cluster.token_floor,
         },
-        first_start: first_start.map(|it| it.copied_to(&process.data_dir)),
+        is_disposable: std::env::var_os(DISPOSABLE_VAR).is_some(),
+        has_permissions: cluster.permissions.is_some(),
         keeps_old_rules: process.keeps_old_rules,
         is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
         boot: dir.boot(),

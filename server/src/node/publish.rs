@@ -96,7 +96,7 @@ fn publish_shards<E: Env>(
             begun: state.begun(),
             purged_index: raft.purged_index,
             silence: shard.group().silent_for(),
-            quarantine: shard.quarantine_left(),
+            quarantine: shard.quarantine(),
             is_full: shard.is_full(),
             is_upgraded: shard.is_upgraded(),
             unsupported_leases: shard.unsupported_leases() as u64,

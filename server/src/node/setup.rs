@@ -11,7 +11,7 @@ use super::open_files::limits_of_core;
 use crate::access::Access;
 use crate::admin::Metrics;
 use crate::health::Profile;
-use crate::identity::{FirstStart, Settings};
+use crate::identity::Settings;
 use crate::net::ConnectionLimits;
 use crate::policy::Enforcer;
 use crate::raft::{GroupSpec, Timings};
@@ -20,6 +20,7 @@ use crate::watch::Sizes;
 
 /// A node's identity and settings, the same for all its cores.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub struct Setup {
     /// This node.
     pub me: BirthMember,
@@ -31,8 +32,10 @@ pub struct Setup {
     pub peers: BTreeMap<NodeId, String>,
     /// The settings that decide its start.
     pub start: Settings,
-    /// Its `first-start-file`, if it has that key.
-    pub first_start: Option<FirstStart>,
+    /// See `Facts::is_disposable`.
+    pub is_disposable: bool,
+    /// Whether the key `permissions` is set.
+    pub has_permissions: bool,
     /// Whether its data directory was found to be an old image.
     pub is_rolled_back: bool,
     /// Whether the key `rollback-to` keeps the shards at the rules of 0.6.0.

@@ -23,8 +23,8 @@ use crate::admin::Phase;
 use crate::env::{Clock, Env, MonoTime};
 use crate::error::NodeError;
 use crate::identity::{
-    BirthError, Decision, Facts, FirstStart, Heritage, Promise, Reason, Report, Stage,
-    build_unix_ms, check_promise, decide,
+    BirthError, Decision, Facts, Heritage, Promise, Reason, Report, Stage, build_unix_ms,
+    check_promise, decide,
 };
 use crate::member::Membership;
 use crate::raft::Peers;
@@ -58,8 +58,6 @@ pub(super) struct Start<H: Host> {
     fault: RefCell<Option<String>>,
     /// The longest TTL that a peer has announced.
     announced_ttl_ms: Cell<u32>,
-    /// Whether this is a first start. Judged once: no first cluster can begin without this node while it waits.
-    is_first: bool,
     is_rejoin_aborted: Cell<bool>,
     /// Whether the directory was marked as superseded before this start.
     is_retired: bool,
@@ -93,8 +91,6 @@ impl<H: Host> Start<H> {
         if let Some(promise) = &promise {
             check_promise(promise, &setup.me, &setup.plan)?;
         }
-        let wall_ms = host.clock().wall_ms();
-        let is_first = setup.first_start.as_ref().is_none_or(|file| file.is_valid(wall_ms));
         let loaded = dir.heritage();
         let is_retired = dir.is_superseded()?;
         Ok(Rc::new(Self {
@@ -107,7 +103,6 @@ impl<H: Host> Start<H> {
             needs_storing: Cell::new(loaded.needs_storing),
             fault: RefCell::new(None),
             announced_ttl_ms: Cell::new(0),
-            is_first,
             is_rejoin_aborted: Cell::new(false),
             is_retired,
             unreached: RefCell::default(),
@@ -155,7 +150,8 @@ impl<H: Host> Start<H> {
                 earlier_answers: &rounds.earlier_answers,
                 is_rejoin_aborted: self.is_rejoin_aborted.get(),
                 is_retired: self.is_retired,
-                is_first_start: self.is_first,
+                is_disposable: self.setup().is_disposable,
+                has_permissions: self.setup().has_permissions,
                 waited: clock.now().since(rounds.waits_since),
                 wall_ms,
                 build_ms: build_unix_ms(),
@@ -175,12 +171,14 @@ impl<H: Host> Start<H> {
                 Decision::Run if !is_running => return self.begin(&facts).await,
                 // Neither "no leader" nor a remedy for a lost majority may invite starting more old nodes.
                 Decision::Run | Decision::Wait(Reason::Missing(_))
-                    if let Some(node) = facts.later_descendant() =>
+                    if let Some(reason) = facts.other_cluster() =>
                 {
-                    Some(Reason::Descendant(node))
+                    Some(reason)
                 }
                 // Nobody is missing who was not asked.
                 Decision::Wait(Reason::Missing(_)) if is_running && !rounds.asks => None,
+                // It has run because new nodes were waiting to join.
+                Decision::Wait(Reason::OtherPeers { .. }) if is_running => None,
                 decision => self.carry_out(decision, &facts).await?,
             };
             let has_moved_on = self.report(wall_ms).stage != me.stage;
@@ -271,7 +269,6 @@ impl<H: Host> Start<H> {
             self.keep(needed).await.map_err(BirthError::from)?;
         }
         self.update_heritage(false).await;
-        self.setup().first_start.iter().for_each(FirstStart::use_up);
         self.publish(None, true);
         Ok(promise)
     }

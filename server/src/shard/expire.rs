@@ -50,7 +50,7 @@ impl<E: Env> Shard<E> {
     /// as one task.
     pub async fn run_leadership(self: Rc<Self>, beginning: impl Into<Beginning>) {
         let beginning: Beginning = beginning.into();
-        self.is_restored.set(beginning.restored.is_some_and(|it| it.is_from_known_cluster()));
+        self.has_had_holders.set(beginning.restored.is_some_and(|it| it.has_had_holders()));
         self.recount_usage();
         loop {
             let leadership = self.group.leadership();
@@ -333,8 +333,9 @@ impl<E: Env> Shard<E> {
                     let command = Command::EndDelay { key: key.clone(), token };
                     self.propose_timer(leadership, command, TimerKind::Delay(key, token));
                 }
-                TimerKind::Quarantine | TimerKind::QuarantineRecord
+                TimerKind::Closed | TimerKind::Quarantine | TimerKind::QuarantineRecord
                     if !self.still_quarantined() => {}
+                TimerKind::Closed => self.wait_unless_closed(),
                 TimerKind::QuarantineRecord => self.record_quarantine(leadership),
                 TimerKind::Quarantine => {
                     let kind = TimerKind::Quarantine;
@@ -384,7 +385,10 @@ impl<E: Env> Shard<E> {
                 let demand = state.contended(key).map(|key| self.demand_at(key, blocker));
                 Some((blocker, demand.unwrap_or(Demand::Nobody), Source::of_key(key)))
             }
-            TimerKind::Leases(_) | TimerKind::Quarantine | TimerKind::QuarantineRecord => None,
+            TimerKind::Leases(_)
+            | TimerKind::Closed
+            | TimerKind::Quarantine
+            | TimerKind::QuarantineRecord => None,
         };
         let shard = Rc::clone(self);
         let slot = self.internal_slot(leadership, move |outcome| {

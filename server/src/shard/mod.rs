@@ -207,8 +207,8 @@ pub struct Shard<E: Env> {
     /// Signalled when there is a new watcher, waiter or stale read.
     watched: Notify,
     freshness: Freshness,
-    /// Whether the cluster was restored from a known one.
-    is_restored: Cell<bool>,
+    /// See `Restored::has_had_holders`.
+    has_had_holders: Cell<bool>,
     stopping: Cell<bool>,
     /// Whether a `HandOver` is proposed and not yet answered.
     hands_over: Cell<bool>,
@@ -277,7 +277,7 @@ impl<E: Env> Shard<E> {
             notify_watchers_after_replies: Cell::new(false),
             watched: Notify::new(),
             freshness: Freshness::default(),
-            is_restored: Cell::new(true),
+            has_had_holders: Cell::new(true),
             stopping: Cell::new(false),
             hands_over: Cell::new(false),
             upgrade: level::Upgrade::default(),

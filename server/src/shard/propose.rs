@@ -41,9 +41,8 @@ impl<E: Env> Shard<E> {
         if let Err(code) = self.admit(&request) {
             return to.send(&error(code, self.why(code), NodeId(0), 0));
         }
-        if let Some(refusal) =
-            self.quarantined(&request.command).or_else(|| self.protects_restore(&request.command))
-            && self.leads().is_some()
+        if self.leads().is_some()
+            && let Err(refusal) = self.check_quarantine(&mut request.command)
         {
             return to.send(&refusal);
         }
@@ -167,12 +166,12 @@ impl<E: Env> Shard<E> {
             Command::Cancel { .. }
             | Command::ReleaseAll { .. }
             | Command::Close { .. }
-            | Command::EndQuarantine => {
+            | Command::EndQuarantine
+            | Command::ShortenQuarantine { .. } => {
                 return Ok(());
             }
             Command::Begin { .. }
             | Command::BeginRestored { .. }
-            | Command::ShortenQuarantine { .. }
             | Command::HandOver
             | Command::Upgrade { .. }
             | Command::RecordRemaining { .. }

@@ -5,6 +5,9 @@
 //! records the remaining time, so that a change of leader adds at most `RECORD_EVERY`. Acquires are
 //! refused here already, so that repeated attempts add no log entries; `apply` refuses them in any
 //! case.
+//!
+//! In a closed cluster, no time counts, because the old cluster may run until an operator says that it
+//! is gone. `end-quarantine` skips the wait, and `reopen` begins it.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,10 +16,12 @@ use leasehold_protocol::birth::{BirthRecord, Restored};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Token};
+use leasehold_protocol::quarantine::Quarantine;
 use leasehold_protocol::reply::Reply;
 
 use super::Shard;
 use crate::env::{Clock, Env};
+use crate::identity::QuarantineAdvice;
 use crate::lease::TimerKind;
 use crate::raft::Leadership;
 use crate::reply::error;
@@ -25,8 +30,8 @@ use crate::reply::error;
 const RETRY_AFTER_MS: u32 = 1_000;
 /// How often a leader records the remaining quarantine.
 const RECORD_EVERY: Duration = Duration::from_secs(10);
-
-const IF_FIRST: &str = "if it is the first with these files, run `leasehold end-quarantine`";
+/// How often the leader of a closed shard looks whether it was reopened. That command has no event.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// How a shard begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,53 +67,67 @@ impl Beginning {
 }
 
 impl<E: Env> Shard<E> {
-    /// Returns the refusal of a command that could lead to a grant during the quarantine.
-    pub(super) fn quarantined(&self, command: &Command) -> Option<Reply> {
-        if !self.state.borrow().keeps_out(command) {
-            return None;
-        }
-        let code = ErrorCode::QUARANTINED;
-        let left_s = self.quarantine_left().as_secs() + 1;
-        let message = if self.is_restored.get() {
-            format!("{}: in {left_s} s", code.text().trim_end_matches('.'))
-        } else {
-            format!("{} for {left_s} s; {IF_FIRST}", self.quarantine_reason())
+    /// Lets the leader check a client's command against the quarantine, and returns its refusal, if any.
+    pub(super) fn check_quarantine(&self, command: &mut Command) -> Result<(), Reply> {
+        let (has_begun, keeps_out) = {
+            let state = self.state.borrow();
+            (state.begun(), state.keeps_out(command))
         };
-        Some(error(code, message, NodeId(0), RETRY_AFTER_MS))
+        match command {
+            _ if keeps_out => Err(self.quarantined()),
+            // The command that begins the quarantine may still be on its way.
+            Command::EndQuarantine | Command::ShortenQuarantine { .. } if !has_begun => {
+                let code = ErrorCode::NOT_READY;
+                Err(error(code, code.text().to_owned(), NodeId(0), 0))
+            }
+            // The options of `restore` shorten such a quarantine. An installer must not end it by mistake.
+            Command::EndQuarantine if self.has_had_holders.get() && self.still_quarantined() => {
+                let text = format!("The quarantine cannot be ended: {}", self.advice());
+                Err(error(ErrorCode::INTERNAL_COMMAND, text, NodeId(0), 0))
+            }
+            // So an operator can only begin the wait, and a second request changes nothing.
+            Command::ShortenQuarantine { remaining_ms } => {
+                *remaining_ms = self.recorded_quarantine().wait_ms;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 
-    fn quarantine_reason(&self) -> &'static str {
-        if self.is_restored.get() {
-            "this cluster replaces an earlier one: no key is granted until the old leases are over"
+    fn quarantined(&self) -> Reply {
+        let code = ErrorCode::QUARANTINED;
+        let Quarantine { closure, wait_ms } = self.quarantine();
+        let message = if closure.is_some() {
+            self.advice().to_string()
         } else {
-            "this cluster may replace a lost one, whose clients still hold locks: no key is granted"
-        }
+            format!("{}: in {} s", code.text().trim_end_matches('.'), wait_ms / 1_000 + 1)
+        };
+        error(code, message, NodeId(0), RETRY_AFTER_MS)
     }
 
-    /// Returns the refusal of an operator's command to end the quarantine of a restore. The options of
-    /// `restore` shorten that one, and an installer must not end it by mistake.
-    pub(super) fn protects_restore(&self, command: &Command) -> Option<Reply> {
-        // The command that begins the quarantine may still be on its way.
-        let is_pending = || self.still_quarantined() || !self.state.borrow().begun();
-        let ends = matches!(command, Command::EndQuarantine) && is_pending();
-        let text = "This cluster has lost its data or was restored from a backup, so its quarantine cannot be ended.";
-        let refusal = || error(ErrorCode::INTERNAL_COMMAND, text.to_owned(), NodeId(0), 0);
-        (ends && self.is_restored.get()).then(refusal)
+    fn advice(&self) -> QuarantineAdvice {
+        QuarantineAdvice(self.recorded_quarantine().closure)
     }
 
-    /// Returns for how long no key is granted after a restore; zero only if keys are granted. The
-    /// leader knows it exactly. Another node returns how long the next leader would wait.
-    pub fn quarantine_left(&self) -> Duration {
-        let recorded_ms = self.state.borrow().quarantine_ms();
-        if recorded_ms == 0 {
-            return Duration::ZERO;
+    fn recorded_quarantine(&self) -> Quarantine {
+        Quarantine::decode(self.state.borrow().quarantine_ms())
+    }
+
+    /// Returns what is left of the quarantine; its wait is zero only if keys are granted. The leader
+    /// knows that exactly. Another node returns how long the next leader would wait.
+    pub fn quarantine(&self) -> Quarantine {
+        if !self.still_quarantined() {
+            return Quarantine::default();
         }
-        let left = match self.leading.get() {
-            Some(_) => self.quarantine_timer().unwrap_or_default(),
-            None => Duration::from_millis(recorded_ms.into()),
+        let recorded = self.recorded_quarantine();
+        let is_closed = self.timers.borrow().when(&TimerKind::Closed).is_some();
+        let wait_ms = if self.leading.get().is_some() && !is_closed {
+            self.quarantine_timer().unwrap_or_default().as_millis() as u32
+        } else {
+            recorded.wait_ms
         };
         // The command that ends the quarantine may still be on its way.
-        left.max(Duration::from_millis(1))
+        Quarantine { wait_ms: wait_ms.max(1), ..recorded }
     }
 
     fn quarantine_timer(&self) -> Option<Duration> {
@@ -119,21 +138,23 @@ impl<E: Env> Shard<E> {
     /// Sets the timers if there is a quarantine: for the time that former leaders left, from the
     /// start of this term.
     pub(super) fn set_quarantine(&self) {
-        let quarantine_ms = self.state.borrow().quarantine_ms();
-        if quarantine_ms > 0 {
-            let advice =
-                if self.is_restored.get() { String::new() } else { format!("; {IF_FIRST}") };
-            tracing::warn!(
-                shard = self.id.0,
-                quarantine_ms,
-                "{}{advice}",
-                self.quarantine_reason()
-            );
-            let wait = Duration::from_millis(u64::from(quarantine_ms));
-            let now = self.clock.slow_now();
-            self.set_timer(now.after(wait), TimerKind::Quarantine);
-            self.set_timer(now.after(RECORD_EVERY), TimerKind::QuarantineRecord);
+        if self.still_quarantined() {
+            tracing::warn!(shard = self.id.0, "{}", self.advice());
+            self.wait_unless_closed();
         }
+    }
+
+    /// Begins the wait for the old leases, or else looks again later.
+    pub(super) fn wait_unless_closed(&self) {
+        let Quarantine { closure, wait_ms } = self.recorded_quarantine();
+        let now = self.clock.slow_now();
+        if closure.is_some() {
+            return self.set_timer(now.after(LOOK_EVERY), TimerKind::Closed);
+        }
+        tracing::info!(shard = self.id.0, quarantine_ms = wait_ms, "waits for the old leases");
+        let wait = Duration::from_millis(u64::from(wait_ms));
+        self.set_timer(now.after(wait), TimerKind::Quarantine);
+        self.set_timer(now.after(RECORD_EVERY), TimerKind::QuarantineRecord);
     }
 
     /// Records the remaining time for the next leader. The quarantine never becomes longer, so the
@@ -152,6 +173,7 @@ impl<E: Env> Shard<E> {
     /// Removes the timers of the quarantine, which is over, and logs that.
     pub(super) fn quarantine_ended(&self) {
         let mut timers = self.timers.borrow_mut();
+        timers.cancel(&TimerKind::Closed);
         timers.cancel(&TimerKind::Quarantine);
         timers.cancel(&TimerKind::QuarantineRecord);
         tracing::info!(shard = self.id.0, "keys are granted from now on");

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::credentials::PERMISSIONS;
 use super::{Cluster, PATIENCE};
 use crate::clock::Deadline;
-use crate::process::{POLL, Process};
+use crate::process::{DISPOSABLE, POLL, Process};
 
 /// The documented exit code of a node whose port is in use.
 const PORT_IN_USE: i32 = 3;
@@ -107,8 +107,12 @@ impl Cluster {
             let value = value.replace("{data-dir}", &self.data_dir(id).to_string_lossy());
             command.arg(format!("--{name}={value}"));
         }
-        command.stdin(Stdio::null());
+        command.stdin(Stdio::null()).envs(self.variables());
         Ok(command)
+    }
+
+    fn variables(&self) -> Option<(&str, &str)> {
+        self.spec.is_disposable.then_some(DISPOSABLE)
     }
 
     /// Starts a node's process without waiting until it is ready. Its output goes to its log.
@@ -120,7 +124,7 @@ impl Cluster {
     /// Starts a node with a modified form of its command.
     pub fn spawn_as(&mut self, id: u64, mut command: Command) -> io::Result<()> {
         let log = self.open_log(id)?;
-        command.stdout(log.try_clone()?).stderr(log);
+        command.stdout(log.try_clone()?).stderr(log).envs(self.variables());
         let _inside = self.enter(id)?;
         self.node_mut(id).process = Some(Process::spawn(command)?);
         Ok(())

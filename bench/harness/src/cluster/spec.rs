@@ -49,6 +49,8 @@ pub struct Spec {
     pub keys: Option<Keys>,
     /// The permissions file, without the rig's own identity; `None` if there is none.
     pub permissions: Option<String>,
+    /// Whether a cluster on empty disks grants at once, like that of `dev`. Otherwise it needs an operator.
+    pub is_disposable: bool,
 }
 
 impl Default for Spec {
@@ -65,6 +67,7 @@ impl Default for Spec {
             loop_disks: false,
             keys: None,
             permissions: None,
+            is_disposable: true,
         };
         spec.flag("heartbeat-ms", 50).flag("election-min-ms", 300).flag("election-max-ms", 500)
     }

@@ -14,7 +14,6 @@ fn slow_one_member_holds_all_shards_back_and_no_request_changes_that() {
     let spec = Spec { shards: 4, ..Spec::default() }
         .flag("rollback-to", "0.6")
         .flag("rejoin", true)
-        .flag("first-start-file", "{data-dir}.missing")
         .flag("ttl-max-s", 5);
     let mut cluster = Cluster::start(spec).expect("a cluster");
     let restart = |cluster: &mut Cluster, node| {

@@ -48,11 +48,18 @@ impl Site {
         for id in 1..=nodes {
             let config = site.path(&format!("hosts/{}/config.toml", site.node(id)));
             let text = fs::read_to_string(&config).expect("text");
+            let is_replaced = |line: &str| {
+                line.split_once(" = ")
+                    .is_some_and(|(key, _)| settings.contains(&format!("{key} = ")))
+            };
+            let text: String =
+                text.split_inclusive('\n').filter(|line| !is_replaced(line)).collect();
             fs::write(config, text + settings).expect("written");
         }
         site.copy("hosts", "prod");
         site.copy("prod/clients/ci", "leaked");
         site.nodes = (1..=nodes).map(|id| site.spawn(id)).collect();
+        until("the cluster is open", || site.ask("prod/clients/ops", "end-quarantine").0 == 0);
         site.await_health();
         site
     }
@@ -98,6 +105,10 @@ impl Site {
     /// Stops a node as its service manager would.
     pub(crate) fn stop(&mut self, id: usize) {
         self.nodes[id - 1].signal(Signal::TERM).expect("it runs");
+        self.await_exit(id);
+    }
+
+    pub(crate) fn await_exit(&mut self, id: usize) {
         self.nodes[id - 1].wait(PATIENCE).expect("it ends");
     }
 

@@ -67,7 +67,7 @@ fn slow_a_wiped_node_fails_and_its_successor_may_start_late() {
     let log = cluster.log(3);
     let since_wipe = &log[before_wipe..];
     assert!(since_wipe.matches("not reached").count() <= 4, "{since_wipe}");
-    assert!(since_wipe.contains("node add --replace 3"), "{since_wipe}");
+    until("the remedy", || cluster.log(3)[before_wipe..].contains("node add --replace 3"));
     fails(&cluster, "membership", "was wiped");
     cluster.kill(3).unwrap();
 

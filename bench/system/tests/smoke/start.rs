@@ -10,6 +10,7 @@ use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::network::{self, Host, Layout};
 use leasehold_harness::process::{Process, beside_others};
+use leasehold_server::identity::Heritage;
 use rustix::process::Signal;
 
 use crate::revocation::assert_has;
@@ -21,7 +22,6 @@ fn spec(nodes: u64, is_ephemeral: bool) -> Spec {
     Spec { nodes, ..Spec::default() }
         .flag("rejoin", true)
         .flag("keep-dir", "{data-dir}.keep")
-        .flag("first-start-file", "{data-dir}.missing")
         .flag("ephemeral", is_ephemeral)
         .flag("ttl-max-s", 5)
 }
@@ -30,25 +30,25 @@ fn start(nodes: u64, is_ephemeral: bool) -> Cluster {
     Cluster::start(spec(nodes, is_ephemeral)).expect("a cluster")
 }
 
-fn ask(cluster: &Cluster, line: &str) -> String {
+pub(crate) fn ask(cluster: &Cluster, line: &str) -> String {
     cluster.cli(&line.split(' ').collect::<Vec<_>>()).text()
 }
 
 /// Waits for a grant.
-fn token(cluster: &Cluster) -> u64 {
+pub(crate) fn token(cluster: &Cluster) -> u64 {
     let text = ask(cluster, "lock k --ttl 2s --wait 1m --timeout 1m -- printenv LEASEHOLD_TOKEN");
     text.lines().find_map(|line| line.parse().ok()).expect(&text)
 }
 
 /// Returns another command of `leaseholdd` with a node's settings.
-fn on_node(cluster: &Cluster, id: u64, verb: &str) -> Command {
+pub(crate) fn on_node(cluster: &Cluster, id: u64, verb: &str) -> Command {
     let start = cluster.command(id).expect("a command");
     let mut command = Command::new(start.get_program());
     command.arg(verb).args(start.get_args().skip(1));
     command
 }
 
-fn cut_power(cluster: &mut Cluster, ids: &[u64], returning: &[u64]) {
+pub(crate) fn cut_power(cluster: &mut Cluster, ids: &[u64], returning: &[u64]) {
     for id in ids {
         cluster.kill(*id).expect("it ends");
         fs::remove_dir_all(cluster.data_dir(*id)).expect("removed");
@@ -58,7 +58,7 @@ fn cut_power(cluster: &mut Cluster, ids: &[u64], returning: &[u64]) {
     }
 }
 
-fn await_page(cluster: &Cluster, id: u64, route: &str, code: u16, text: &str) {
+pub(crate) fn await_page(cluster: &Cluster, id: u64, route: &str, code: u16, text: &str) {
     let what = format!("node {id} answers {route} with {code} {text}");
     until(&what, || {
         cluster.admin(id, route).is_ok_and(|(status, page)| status == code && page.contains(text))
@@ -176,8 +176,9 @@ fn a_restore_outranks_later_births_and_outlives_its_data_directory() {
     on_node(&cluster, 1, "restore").arg("--from").arg(backup).succeeds();
     fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
     cluster.start_all().expect("they start");
-    // The clock alone would have added less than an hour's tokens.
-    assert!(token(&cluster) > last + (3_600_000 << 10));
+    assert!(token(&cluster) > last);
+    let heritage = Heritage::load(&cluster.data_dir(1).with_extension("keep")).expect("readable");
+    assert!(heritage.expect("it is stored").restored_floor > last);
 }
 
 #[test]
@@ -235,7 +236,7 @@ fn slow_status_has_the_reason_of_every_node() {
     }
 }
 
-fn restart_with(cluster: &mut Cluster, id: u64, flags: &[&str]) {
+pub(crate) fn restart_with(cluster: &mut Cluster, id: u64, flags: &[&str]) {
     if cluster.is_running(id).unwrap_or(false) {
         cluster.terminate(id, PATIENCE).expect("it stops");
     }
@@ -273,6 +274,11 @@ fn slow_without_keep_dir_the_last_copy_is_to_be_recovered() {
         503,
         "keep the data of node 1, and restore from it with `leaseholdd salvage`",
     );
+    // That command would need a majority.
+    await_page(&cluster, 2, "/readyz", 503, "keep the data of node 1");
+    let log = cluster.log(2);
+    let (_, since_advice) = log.split_once("keep the data of node 1").expect(&log);
+    assert!(!since_advice.contains("--replace"), "{since_advice}");
     let refusal = on_node(&cluster, 2, "bootstrap").output().expect("it starts");
     assert!(!refusal.status.success());
     assert_has(&refusal.text(), "without keep-dir");

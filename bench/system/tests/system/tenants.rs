@@ -97,8 +97,6 @@ impl Site {
         let example = blocks.find(|block| block.text.starts_with("node-id = 1\n"));
         let example = example.expect("the page shows the configuration of node 1").text;
         let etc = self.keys.path("").display().to_string();
-        // As `init` does, but valid until the year 2200.
-        fs::write(self.keys.path("first-start"), "7258118400\n").expect("written");
         let text = example
             .replace("node-id = 1", &format!("node-id = {id}"))
             .replace("listen = \"10.0.0.1:", &format!("listen = \"10.0.0.{id}:"))

@@ -64,8 +64,6 @@ spec:
             - --config=/etc/leasehold/config.toml
             - --admin-listen=0.0.0.0:7402
             - --zone=$(ZONE)
-            # Without this file, pods that have lost all their volumes wait for the old locks to expire.
-            - --first-start-file=/etc/leasehold/first-start
             {{- if and (ne $kind "volume") (not .Values.storage.configured) }}
             - --rejoin=true
             - --data-dir=/var/lib/leasehold/data

@@ -1,9 +1,9 @@
 //! What happens to the machines, and what operators do unasked.
 
-use leasehold_server::identity::{Heritage, Loaded};
+use leasehold_server::identity::{Heritage, Loaded, is_ahead};
 
 use crate::machine::{Machine, Policy, id_of};
-use crate::world::{Owed, Step, TTL_MS, World};
+use crate::world::{Step, TTL_MS, World};
 
 /// The time before each fault, in which a working cluster grants a million locks a second.
 const PAUSE_MS: u64 = 3_600_000;
@@ -55,7 +55,7 @@ impl World {
     pub(crate) fn suffer(&self, fault: Fault) -> Vec<Step> {
         let mut later = self.clone();
         later.now_ms += PAUSE_MS;
-        if let Some(index) = self.working() {
+        if let Some(index) = self.granting() {
             later.clusters[index].token += 1_000 * PAUSE_MS;
             later.judge();
         }
@@ -101,18 +101,11 @@ impl World {
             Fault::SetJoin if !has_lowest_id => machine.settings_mut().join = true,
             Fault::RaiseTtl => machine.settings_mut().ttl_ms_max = 2 * TTL_MS,
             Fault::Revoke => self.revoke(at)?,
-            Fault::Restore if has_lowest_id => {
-                // The command warns that later revocations are missing.
-                if !self.all_have_keep_dir() {
-                    self.owed.policy = Policy::default();
-                }
-                self.restore(at, self.backup);
-            }
+            Fault::Restore if has_lowest_id => self.restore(at, self.backup),
             Fault::RestoreOnNewMachines if has_lowest_id => {
                 self.machines
                     .iter_mut()
                     .for_each(|machine| machine.own.heritage = Heritage::none(""));
-                self.owed.policy = Policy::default();
                 self.restore(at, self.backup);
             }
             // Without `keep-dir`, the command writes only to the new directory.
@@ -140,16 +133,16 @@ impl World {
         self.machines.iter().all(|machine| machine.settings().has_keep_dir)
     }
 
-    /// Without `keep-dir` on every node, the guarantees end when an accident takes the last data.
+    /// Without `keep-dir` on every node, tokens that are ahead of the clock fall when the last data goes.
     fn lose_data(&mut self, at: usize) {
         self.reboot(at);
         let has_last_data = |machine: &Machine| {
             machine.own.is_member()
                 && machine.own.record().map(|record| record.cluster) == self.owed.by
         };
-        if !self.all_have_keep_dir() && !self.machines.iter().any(has_last_data) {
-            self.owed = Owed { by: self.owed.by, ..Owed::default() };
-            self.machines.iter_mut().for_each(|machine| machine.unmounted = None);
+        let is_forgotten = !self.all_have_keep_dir() && !self.machines.iter().any(has_last_data);
+        if is_forgotten && is_ahead(self.owed.token, self.now_ms, 0) {
+            self.owed.token = 0;
         }
     }
 
@@ -232,7 +225,7 @@ impl World {
 
     /// The machine `late` does not store the new policy yet.
     fn revoke(&mut self, late: usize) -> Option<()> {
-        let index = self.working()?;
+        let index = self.granting()?;
         let policy = Policy { number: self.clusters[index].policy.number + 1, upload: self.now_ms };
         self.clusters[index].policy = policy;
         for at in (0..self.machines.len()).filter(|at| *at != late) {

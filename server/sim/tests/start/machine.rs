@@ -6,6 +6,7 @@ use leasehold_protocol::birth::{BirthMember, Plan};
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
 use leasehold_protocol::member::SEATS;
+use leasehold_protocol::quarantine::Quarantine;
 use leasehold_server::identity::{Heritage, Offer, Report, Settings, Stage};
 
 /// Data directories by configured id.
@@ -78,11 +79,11 @@ impl Machine {
     }
 
     pub(crate) fn settings(&self) -> Settings {
-        self.own.settings.expect("all are of this release")
+        self.own.settings()
     }
 
     pub(crate) fn settings_mut(&mut self) -> &mut Settings {
-        self.own.settings.as_mut().expect("all are of this release")
+        self.own.settings.as_mut().expect("they are always there")
     }
 
     /// Writes the heritage. The policy is a file of its own.
@@ -147,10 +148,15 @@ pub(crate) struct Cluster {
     pub(crate) version: u64,
     pub(crate) policy: Policy,
     pub(crate) token: u64,
+    /// An encoded `Quarantine`.
     pub(crate) quarantine_ms: u32,
 }
 
 impl Cluster {
+    pub(crate) fn is_closed(&self) -> bool {
+        Quarantine::decode(self.quarantine_ms).closure.is_some()
+    }
+
     /// Returns all data directories that get its log.
     pub(crate) fn disks(&self) -> impl Iterator<Item = DiskId> {
         let learner = self.learner.map(|(_, disk)| disk);

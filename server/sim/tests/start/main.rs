@@ -90,6 +90,7 @@ const WITHOUT_KEEP_DIR: &[Row] = &[
     Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Bootstrap, Die] },
     Row { members: 3, spares: 0, depth: 3, faults: &[SetKeepDir, Restore, PowerCut] },
     Row { members: 3, spares: 0, depth: 3, faults: &[SetKeepDir, Reboot, Die] },
+    Row { members: 3, spares: 0, depth: 3, faults: &[Revoke, Restore, PowerCut] },
     Row { members: 3, spares: 0, depth: 2, faults: &[ForgetRecovery, Mute, Reboot, PowerCut] },
 ];
 
@@ -151,6 +152,7 @@ fn compute_all_orders_with_disks_that_may_return() {
 #[ignore = "compute"]
 fn compute_all_orders_after_a_plain_init() {
     search_all(Storage::Plain, WITHOUT_KEEP_DIR);
+    search_all(Storage::PlainAhead, WITHOUT_KEEP_DIR);
 }
 
 #[test]
@@ -196,7 +198,7 @@ fn any_majority_resumes_by_itself_and_tokens_stay_below_2_to_the_53() {
         for is_up in [false, true] {
             world.machines[dead].is_up = is_up;
             world.settle();
-            assert!(world.working().is_some() && world.violation.is_none(), "{world:?}");
+            assert!(world.granting().is_some() && world.violation.is_none(), "{world:?}");
         }
     }
     assert!(world.owed.token < 1 << 53);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::member::SEATS;
+use leasehold_protocol::quarantine::Quarantine;
 use leasehold_server::identity::{
     Decision, Edition, Facts, Heritage, Learnt, PATIENCE, Reason, Report, Roster, Stage, decide,
 };
@@ -91,7 +92,8 @@ impl World {
             earlier_answers: answers,
             is_rejoin_aborted: machine.standing == Standing::Rejoining && !self.is_listed(machine),
             is_retired: machine.standing == Standing::Retired,
-            is_first_start: self.owed.by.is_none(),
+            is_disposable: false,
+            has_permissions: true,
             waited: 10 * PATIENCE,
             wall_ms: self.now_ms,
             build_ms: START_MS,
@@ -167,7 +169,7 @@ impl World {
                 next: Voters::new(),
                 learner: None,
                 has_leader: false,
-                version: 0,
+                version: 1,
                 policy: Policy::of(&self.machines[at]),
                 token: record.token_base,
                 quarantine_ms: record.restored.map_or(0, |restored| restored.quarantine_ms),
@@ -230,6 +232,7 @@ impl World {
             learnt.roster =
                 Some(Roster { version, voters: list(&cluster.voters), next: list(&cluster.next) });
             learnt.is_current = true;
+            learnt.quarantine = Some(Quarantine::decode(cluster.quarantine_ms));
             policy = Edition { number: cluster.policy.number, upload: cluster.policy.upload };
         }
         let updated = stored.updated(learnt);

@@ -1,15 +1,16 @@
 //! An operator who takes only the steps that the nodes name. No dead machine or volume returns meanwhile.
 //!
-//! Every such step must be safe, and lead to a working cluster. It may cost only what no running machine
-//! has any more, and it must never cost the order of the tokens.
+//! Every such step must be safe, and lead to a working cluster. It may cost a TTL that no running machine
+//! knows any more, but never a revocation or the order of the tokens. The search also takes none of them.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use leasehold_protocol::ids::NodeId;
-use leasehold_server::identity::{Missing, Reason, Remedy};
+use leasehold_protocol::quarantine::Quarantine;
+use leasehold_server::identity::{Edition, Missing, Reason, Remedy};
 
-use crate::machine::{Policy, id_of, index_of};
+use crate::machine::{id_of, index_of};
 use crate::world::{Rules, Step, World};
 
 /// More steps than any way out needs.
@@ -31,9 +32,8 @@ impl World {
     /// Runs `leaseholdd bootstrap`.
     pub(crate) fn consent(&mut self, at: usize) {
         self.machines[at].own.has_consent = self.rules != Rules::AllMustMeet;
-        // Only a missing machine may still have the last policy and TTL then, as the manual warns.
+        // Only a missing machine may still have the last TTL then.
         if self.has_lost_keep_dir {
-            self.owed.policy = Policy::default();
             self.owed.ttl_ms = 0;
         }
     }
@@ -46,12 +46,28 @@ impl World {
         self.follow(at, &reason)
     }
 
+    /// Runs `leaseholdd reopen`, whose directory has the last policy. It is for data that cannot come back.
+    pub(crate) fn reopen(&self) -> Option<Step> {
+        let index = self.working().filter(|index| self.clusters[*index].is_closed())?;
+        Some(self.after("the operator reopens", |world| {
+            world.accept_losses();
+            let cluster = &mut world.clusters[index];
+            cluster.quarantine_ms = Quarantine::decode(cluster.quarantine_ms).wait_ms;
+            cluster.policy = cluster.policy.max(world.owed.policy);
+            for machine in &mut world.machines {
+                machine.unmounted = None;
+                if machine.runs_in(cluster) {
+                    let (number, upload) = (cluster.policy.number, cluster.policy.upload);
+                    machine.own.heritage.policy = Edition { number, upload };
+                }
+            }
+        }))
+    }
+
     /// Writes off what only dead machines know.
     fn accept_losses(&mut self) {
         let running = || self.machines.iter().filter(|machine| machine.is_up);
-        let policy = running().map(Policy::of).max().unwrap_or_default();
         let ttl_ms = running().map(|machine| machine.own.heritage.ttl_ms).max().unwrap_or(0);
-        self.owed.policy = self.owed.policy.min(policy);
         self.owed.ttl_ms = self.owed.ttl_ms.min(ttl_ms);
     }
 
@@ -66,6 +82,9 @@ impl World {
                 world.repair(index_of(*mute));
             }
             Reason::KeepDir(_) => world.machines[at].own.fault = None,
+            Reason::TokenFloor(floor) => {
+                world.machines.iter_mut().for_each(|it| it.settings_mut().token_floor = *floor);
+            }
             Reason::Conflict(_) => {
                 let nodes = &self.machines[at].own.plan.nodes;
                 for node in nodes {
@@ -112,7 +131,7 @@ impl World {
     }
 
     fn advice(&self) -> impl Iterator<Item = Step> {
-        self.reasons().filter_map(|(at, reason)| self.follow(at, &reason))
+        self.reasons().filter_map(|(at, reason)| self.follow(at, &reason)).chain(self.reopen())
     }
 
     /// `status` names members that are unreachable, have broken links, or cannot write to `keep-dir`.
@@ -131,7 +150,7 @@ impl World {
 
     /// Judges waiting, and each step that any node advises now. `sound` saves judging a state twice.
     pub(crate) fn judge_advice(&self, sound: &mut BTreeSet<u64>) -> Result<(), Finding> {
-        if self.working().is_some() {
+        if self.granting().is_some() {
             return Ok(());
         }
         let wait = Step { name: "the operator waits".to_owned(), world: self.clone() };
@@ -155,7 +174,7 @@ fn find_way_out(mut step: Step, sound: &mut BTreeSet<u64>) -> Result<(), Finding
             return Err(Finding { what: what.to_owned(), path });
         }
         let fingerprint = world.fingerprint();
-        if world.working().is_some() || sound.contains(&fingerprint) {
+        if world.granting().is_some() || sound.contains(&fingerprint) {
             sound.extend(passed);
             return Ok(());
         }

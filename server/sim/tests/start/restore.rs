@@ -56,8 +56,10 @@ impl World {
             policy: None,
         };
         let wait_ms = quarantine_ms(self.owed.ttl_ms, silent_ms);
+        let floor = self.machines[at].settings().token_floor;
         let restore = PendingRestore {
-            plan: RestorePlan::new(&contents, self.now_ms, wait_ms).expect("tokens are left"),
+            plan: RestorePlan::new(&contents, self.now_ms, floor, wait_ms)
+                .expect("tokens are left"),
             ttl_ms: if silent_ms > 0 { u32::MAX } else { self.owed.ttl_ms },
         };
         let policy = Edition { number: source.policy.number, upload: source.policy.upload };

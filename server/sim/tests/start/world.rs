@@ -38,6 +38,8 @@ pub(crate) enum Storage {
     Kept,
     /// None of them, as after a plain `init`.
     Plain,
+    /// The same, but the tokens are ahead of the clock, and no `token-floor` says so.
+    PlainAhead,
 }
 
 /// What the cluster that worked last has given its clients.
@@ -67,14 +69,15 @@ pub(crate) struct World {
 impl World {
     /// Returns a cluster that has just begun. Nobody ever updates `peers` on a running machine.
     pub(crate) fn new(rules: Rules, storage: Storage, members: u64, spares: u64) -> Self {
+        let is_plain = matches!(storage, Storage::Plain | Storage::PlainAhead);
         let settings = Settings {
             join: false,
-            rejoin: storage != Storage::Plain,
-            has_keep_dir: storage != Storage::Plain,
+            rejoin: !is_plain,
+            has_keep_dir: !is_plain,
             is_ephemeral: storage == Storage::Ephemeral && rules != Rules::AllMustMeet,
             ttl_ms_max: TTL_MS,
             // Tokens that are ahead of the clock rise only if their bound is inherited.
-            token_floor: 1 << 52,
+            token_floor: if storage == Storage::Plain { 0 } else { 1 << 52 },
         };
         let mut world = Self {
             rules,
@@ -89,6 +92,10 @@ impl World {
             has_lost_keep_dir: false,
             violation: None,
         };
+        world.settle();
+        assert!(world.clusters[0].is_closed(), "only `end-quarantine` opens a new installation");
+        world.clusters[0].quarantine_ms = 0;
+        world.judge();
         world.settle();
         for machine in &mut world.machines {
             machine.settings_mut().token_floor = 0;
@@ -117,6 +124,11 @@ impl World {
         self.clusters.iter().position(works)
     }
 
+    /// Returns the index of the cluster that works, and does not wait for an operator.
+    pub(crate) fn granting(&self) -> Option<usize> {
+        self.working().filter(|index| !self.clusters[*index].is_closed())
+    }
+
     /// Whether a cluster could still work. A machine that seems dead may only be cut off.
     pub(crate) fn lives(&self, cluster: &Cluster) -> bool {
         self.has_majority(&cluster.voters, |voter| voter.belongs_to(cluster))
@@ -131,6 +143,9 @@ impl World {
         let Some(index) = self.working() else { return };
         self.clusters[index].has_leader = true;
         let cluster = &self.clusters[index];
+        if cluster.is_closed() {
+            return;
+        }
         let is_new = Some(cluster.id) != self.owed.by;
         let violations = [
             ("two clusters", self.clusters.iter().filter(|other| self.lives(other)).count() > 1),
@@ -156,7 +171,7 @@ impl World {
         let of_machine = |at| [self.act(at, None).ok(), self.store(at), self.come_back(at)];
         let of_cluster = [self.finish_change(), self.finish_rejoin(), self.lose_leader()];
         let all = (0..self.machines.len()).flat_map(of_machine).chain(of_cluster);
-        all.chain([self.advised_bootstrap()]).flatten().collect()
+        all.chain([self.advised_bootstrap(), self.reopen()]).flatten().collect()
     }
 
     /// Returns one step that the nodes take by themselves.

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::layout::{Layout, Place};
 use super::{Failure, LOOK};
+use crate::config::DISPOSABLE_VAR;
 use crate::exit::Exit;
 
 /// Number of checks whether children have stopped as requested, before they are killed: 10 s.
@@ -121,6 +122,7 @@ fn spawn(place: &Place) -> io::Result<Child> {
         .arg(&place.config)
         .arg("--parent-pid")
         .arg(std::process::id().to_string())
+        .env(DISPOSABLE_VAR, "1")
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)

@@ -17,7 +17,6 @@ use super::nodes::{self, CONFIG_DIR, Host};
 use super::{CA, CLIENTS, CONFIG, Place, Storage, at, edit};
 use crate::cli::{cert, hex};
 use crate::config::HostPort;
-use crate::identity::FIRST_START_NAME;
 
 /// The directory with the Secrets and the values. Its presence says that the nodes run on Kubernetes.
 const KUBERNETES: &str = "kubernetes";
@@ -53,9 +52,7 @@ impl Kubernetes {
             }
         }
         dir.edit(&node.dir.join(CONFIG), |text| {
-            let path = format!("{CONFIG_DIR}/{FIRST_START_NAME}");
-            let text = edit::set(text, None, "first-start-file", Some(path.into()))?;
-            edit::set(&text, None, "peers", Some(nodes::peer_list(&peers).into()))
+            edit::set(text, None, "peers", Some(nodes::peer_list(&peers).into()))
         })?;
         let gateway = dir.join(cert::GATEWAY);
         if !gateway.exists() {
@@ -204,10 +201,9 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
         return Ok(());
     }
     let (node, _) = Namespace::read(dir)?;
-    // A node could not delete this file from a Secret, so the operator runs `end-quarantine` instead.
-    let first_start = node.dir.join(FIRST_START_NAME);
+    // With this file of an earlier `init`, a pod of 0.10.0 would grant locks on an empty disk.
     let mut files = entries(&node.dir);
-    files.retain(|file| *file != first_start);
+    files.retain(|file| !file.ends_with("first-start"));
     let mut secrets = BTreeMap::from([("leasehold".to_owned(), secret("leasehold", &files)?)]);
     if dir.join(cert::GATEWAY).is_dir() {
         let files = [entries(&dir.join(cert::GATEWAY)), vec![dir.join(CA).join("ca.pem")]].concat();

@@ -10,10 +10,7 @@ use leasehold_input::address;
 use super::{CA, Init, NODES, PERMISSIONS, Storage, at, set_mode};
 use crate::cli::{cert, quoted};
 use crate::config::{self, HostPort};
-use crate::env::Clock as _;
-use crate::identity::{FIRST_START_NAME, FirstStart};
 use crate::raft::Timings;
-use crate::rt::clock::OsClock;
 
 pub(super) const CONFIG_DIR: &str = "/etc/leasehold";
 /// The name of the directory that all nodes share, if they do.
@@ -170,13 +167,8 @@ pub(super) fn write(
             fs::copy(dir.join(CA).join(name), own.join(name)).map_err(at(&own))?;
         }
         let config = configuration(&own, hosts, index, init)?;
-        let first_start = FirstStart::text(OsClock.wall_ms());
-        let texts = [
-            ("config.toml", &*config),
-            (cert::SECRET, &secret),
-            (PERMISSIONS, permissions),
-            (FIRST_START_NAME, &first_start),
-        ];
+        let texts =
+            [("config.toml", &*config), (cert::SECRET, &secret), (PERMISSIONS, permissions)];
         for (name, text) in texts {
             cert::write_new(&own.join(name), text, 0o600)?;
         }
@@ -235,7 +227,6 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
     keys.extend(init.zones.get(index).map(|zone| ("zone", format!("\"{zone}\""))));
     keys.extend(init.leader_priorities.get(index).map(|it| ("leader-priority", it.to_string())));
     for (key, name) in [
-        ("first-start-file", FIRST_START_NAME),
         ("secret-file", cert::SECRET),
         ("permissions", PERMISSIONS),
         ("tls-ca", "ca.pem"),

@@ -3,10 +3,11 @@
 use leasehold_protocol::birth::{BirthMember, BirthRecord, Plan};
 use leasehold_protocol::ids::{DiskId, NodeId};
 use leasehold_protocol::limits::MEMBERS_MAX;
+use leasehold_protocol::quarantine::{Closure, Quarantine};
 
 use super::census::{Voters, is_majority};
 use super::{Decision, Facts, PATIENCE};
-use crate::identity::{BirthError, Heritage, Missing, Reason, Report, Roster, Settings};
+use crate::identity::{BirthError, Heritage, Missing, Reason, Report, Roster, Settings, is_ahead};
 
 /// The first half of the disk id of a member that was not among the founders.
 const ABSENT: [u8; 8] = [0xff; 8];
@@ -67,12 +68,12 @@ impl Facts<'_> {
             return match self.settings() {
                 Settings { rejoin: true, .. } => Reason::Rejoin(None),
                 Settings { join: true, .. } => Reason::Admission,
-                _ => Reason::Outside,
+                _ => Reason::Outside(self.configured_id),
             };
         }
-        // Nothing is lost: the other nodes of a new installation have yet to start.
+        // Nothing is lost: the other nodes have yet to start.
         let has_seen_a_cluster = heritage.is_known() || !missing.survivors.is_empty();
-        if self.is_first_start && !has_seen_a_cluster && !self.may_join() {
+        if self.is_disposable && !has_seen_a_cluster && !self.may_join() {
             return Reason::Birth(missing.silent);
         }
         if roster.lists().any(|voters| self.is_among(voters)) {
@@ -103,6 +104,9 @@ impl Facts<'_> {
         if self.has_new_id() {
             return Ok(Decision::NewId(self.configured_id));
         }
+        if let Some(floor) = self.missing_token_floor(heritage) {
+            return Ok(Decision::Wait(Reason::TokenFloor(floor)));
+        }
         // Every founder has the policy beforehand, so that the policy depends on none of them.
         let is_source = |report: &Report| !lacks_policy(report, heritage);
         if lacks_policy(self.me, heritage)
@@ -119,6 +123,33 @@ impl Facts<'_> {
             return Err(BirthError::Clock { wall_ms: self.wall_ms, earliest_ms: self.build_ms });
         }
         Ok(self.promise(self.new_record(heritage, voters)))
+    }
+
+    /// Returns the starting token of a restore, if that would be forgotten with the data directories.
+    fn missing_token_floor(&self, heritage: &Heritage) -> Option<u64> {
+        let floor = heritage.restore?.plan.token_floor;
+        let would_forget = |settings: Settings| {
+            !settings.has_keep_dir && is_ahead(floor, self.wall_ms, settings.token_floor)
+        };
+        let is_missing = self.reports().map(Report::settings).any(would_forget);
+        (is_missing && !self.is_disposable).then_some(floor)
+    }
+
+    /// Returns why the next cluster must wait for an operator, if it must.
+    fn closure(&self, heritage: &Heritage, roster: &Roster) -> Option<Closure> {
+        // The operator has said that the old cluster is gone, but a backup lacks the later revocations.
+        if heritage.restore.is_some() {
+            return self.has_permissions.then_some(Closure::Successor);
+        }
+        if !heritage.is_known() {
+            return Some(Closure::Empty);
+        }
+        // A majority has stored each policy, TTL and change of members, so fewer nodes may have missed one.
+        let remembering = self.nodes_that(roster, |report| report.heritage.is_known());
+        let may_have_gaps = !is_majority(&remembering, &roster.voters);
+        // Losing its data again does not open a cluster.
+        let inherited = Quarantine::decode(heritage.quarantine_ms).closure;
+        inherited.or(may_have_gaps.then_some(Closure::Successor))
     }
 
     /// Returns the voters that are not ready yet, or whose turn it is to write the record.
@@ -154,10 +185,11 @@ impl Facts<'_> {
         let founders = voters.iter().filter_map(|(node, _)| self.founder(*node)).count();
         assert!(2 * founders > members.len(), "the founders are a majority of the voters");
 
-        // Whoever had to consent has had a cluster before.
-        let (token_base, restored) = heritage.terms(self.is_first_start && !self.has_consent());
+        let closure = self.closure(heritage, &self.roster(heritage));
+        let (token_base, restored) = heritage.terms(closure);
         assert!(token_base >= heritage.token_bound, "tokens continue above all earlier ones");
-        assert!(restored.is_some() || !heritage.is_known(), "a successor has a quarantine");
+        let is_waived = self.is_disposable && closure == Some(Closure::Empty);
+        let restored = (!is_waived || heritage.is_known()).then_some(restored);
 
         let Plan { name, shards, key_hash, .. } = self.me.plan.clone();
         let cluster = self.new_cluster;

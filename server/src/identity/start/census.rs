@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use leasehold_protocol::ids::NodeId;
 
 use super::Facts;
-use crate::identity::{Heritage, Missing, Remedy, Report, Roster};
+use crate::identity::{Heritage, Missing, Reason, Remedy, Report, Roster};
+
+/// The version of the member table that lists the founders. Every change of members raises it.
+const FOUNDERS_VERSION: u64 = 1;
 
 /// Configured ids, with their peer addresses.
 pub(super) type Voters = [(NodeId, String)];
@@ -33,6 +36,30 @@ impl Facts<'_> {
             voters: self.peers.clone().into_iter().collect(),
             next: Vec::new(),
         })
+    }
+
+    /// Finds that `peers` could be several clusters, as when each node has first been tried alone. Two clusters
+    /// cannot both be a majority of the same list.
+    pub(super) fn other_peers(&self) -> Option<Reason> {
+        let own = &self.me.heritage;
+        let roster = own.binding_roster()?;
+        // `peers` need not follow a change of members, here or in a cluster whose members this one has inherited.
+        let restored = self.me.record().and_then(|record| record.restored);
+        let began_with_peers =
+            own.ancestors.is_empty() || restored.is_some_and(|it| it.is_from_backup());
+        if roster.version > FOUNDERS_VERSION || !began_with_peers {
+            return None;
+        }
+        let members = roster.nodes();
+        // A cluster may grow, and have its new `peers` first.
+        let is_joining = |report: &Report| !report.is_member() && report.settings().join;
+        let is_ours = |node: &NodeId| {
+            let is_member = *node == self.configured_id || members.contains(node);
+            is_member || self.report(*node).is_some_and(is_joining)
+        };
+        let peers: Vec<_> = self.peers.keys().copied().collect();
+        let is_majority = 2 * peers.iter().filter(|node| is_ours(node)).count() > peers.len();
+        (!is_majority).then(|| Reason::OtherPeers { members: members.into_iter().collect(), peers })
     }
 
     /// Returns the members that have answered, and whose reports fit.
@@ -89,20 +116,28 @@ impl Facts<'_> {
         let empty = self.nodes_that(roster, Report::is_empty);
         let is_silent = |node: &NodeId| !survivors.contains(node) && !empty.contains(node);
         let silent = roster.nodes().into_iter().filter(is_silent).collect();
-        let remedy = self.remedy(roster, &empty, &survivors);
-        Missing { silent, empty, survivors, remedy }
+        let has_pending_restore =
+            |report: &Report| report.is_empty() && report.heritage.restore.is_some();
+        let restored = self.nodes_that(roster, has_pending_restore).first().copied();
+        let remedy = self.remedy(roster, &empty, &survivors, restored);
+        Missing { silent, empty, restored, survivors, remedy }
     }
 
-    fn remedy(&self, roster: &Roster, empty: &[NodeId], survivors: &[NodeId]) -> Remedy {
+    fn remedy(
+        &self,
+        roster: &Roster,
+        empty: &[NodeId],
+        survivors: &[NodeId],
+        restored: Option<NodeId>,
+    ) -> Remedy {
         let suffice = |nodes: &[NodeId]| roster.lists().any(|voters| is_majority(nodes, voters));
         let knows_tokens =
             |report: &Report| report.heritage.is_known() || report.heritage.restore.is_some();
         // Every other remedy empties the data directories, and relies on what `keep-dir` has.
         let can_inherit = self.all_have_keep_dir(roster) && self.reports().any(knows_tokens);
-        let is_restoring =
-            survivors.is_empty() && self.reports().any(|report| report.heritage.restore.is_some());
+        let is_restoring = restored.is_some_and(|node| self.restore_covers(node, survivors));
         if !can_inherit && is_restoring {
-            Remedy::MoreMachines
+            if survivors.is_empty() { Remedy::MoreMachines } else { Remedy::EmptySurvivors }
         } else if !can_inherit {
             self.best_survivor(survivors).map_or(Remedy::Restore, Remedy::Recover)
         } else if suffice(empty) {
@@ -112,6 +147,17 @@ impl Facts<'_> {
         } else {
             Remedy::MoreMachines
         }
+    }
+
+    /// Whether the restore on this node is of the survivors' own cluster, and has their latest policy.
+    fn restore_covers(&self, node: NodeId, survivors: &[NodeId]) -> bool {
+        let heritage_of = |node: NodeId| &self.report(node).expect("it has answered").heritage;
+        let restored = heritage_of(node);
+        let source = restored.restore.map(|restore| restore.plan.restored.from);
+        survivors
+            .iter()
+            .map(|survivor| heritage_of(*survivor))
+            .all(|survivor| Some(survivor.cluster) == source && survivor.policy <= restored.policy)
     }
 
     /// Returns the node with the data of the latest cluster, and then with the latest policy.

@@ -20,6 +20,12 @@ impl Facts<'_> {
         if self.sees_working_cluster() {
             return Ok(self.beside_cluster(&heritage));
         }
+        // A restore replaces the members by `peers`.
+        if heritage.restore.is_none()
+            && let Some(contradiction) = self.other_peers()
+        {
+            return Ok(Decision::Wait(contradiction));
+        }
         match self.next_voters(&heritage) {
             Ok(voters) => self.begin_bootstrap(&heritage, &voters),
             Err(reason) => Ok(Decision::Wait(reason)),

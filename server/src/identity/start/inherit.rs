@@ -80,7 +80,9 @@ impl Facts<'_> {
 
     fn heritage_from(&self, record: &BirthRecord, known: Vec<&Heritage>) -> Heritage {
         let own = &self.me.heritage;
-        let merged = self.least_heritage(record).merge(known);
+        // Only those who know the cluster can tell whether it is closed.
+        let quarantine_ms = known.first().map_or(0, |heritage| heritage.quarantine_ms);
+        let merged = Heritage { quarantine_ms, ..self.least_heritage(record) }.merge(known);
         let token_bound = merged.token_bound.max(own.token_bound);
         assert_eq!(merged.cluster, record.cluster, "a member remembers its own cluster");
         assert!(token_bound >= record.token_base, "the bound covers the cluster's first token");

@@ -21,7 +21,8 @@ impl Facts<'_> {
         if !self.may_join() {
             let was_member = self.me.heritage.is_known();
             let was_removed = was_member && !roster.nodes().contains(&self.configured_id);
-            return Decision::Wait(if was_removed { Reason::Removed } else { Reason::Outside });
+            let outside = Reason::Outside(self.configured_id);
+            return Decision::Wait(if was_removed { Reason::Removed } else { outside });
         }
         if !self.majority_knows_ttl(&roster) {
             return Decision::Wait(Reason::LongerTtl);

@@ -30,6 +30,10 @@ impl Facts<'_> {
             };
         }
 
+        if let Some(contradiction) = self.other_peers() {
+            return Decision::Wait(contradiction);
+        }
+
         let roster = self.roster(&self.heritage());
         let has_raised_ttl = self.me.heritage.ttl_ms < self.settings().ttl_ms_max;
         if has_raised_ttl && !self.majority_knows_ttl(&roster) {
@@ -40,14 +44,28 @@ impl Facts<'_> {
         let missing = self.missing(&roster);
         let has_lost_votes =
             !missing.empty.is_empty() || self.reports().any(|report| report.lacks_vote);
-        if own_cluster_works || !has_lost_votes || self.could_elect(&roster) {
-            return Decision::Run;
+        if !own_cluster_works && has_lost_votes && !self.could_elect(&roster) {
+            return Decision::Wait(Reason::Missing(missing));
         }
-        Decision::Wait(Reason::Missing(missing))
+        Decision::Run
+    }
+
+    /// Returns what a running node says about a peer in another cluster, if it has heard of one.
+    pub fn other_cluster(&self) -> Option<Reason> {
+        if let Some(node) = self.later_descendant() {
+            return Some(Reason::Descendant(node));
+        }
+        let own = self.me.record()?.cluster;
+        let is_foreign = |report: &Report| {
+            let votes = report.is_member() && !report.lacks_vote;
+            votes && report.record().is_some_and(|record| record.cluster != own)
+        };
+        let (node, _) = self.answers.iter().find(|(_, report)| is_foreign(report))?;
+        Some(Reason::OtherCluster(*node))
     }
 
     /// Returns a peer whose cluster descends from this node's. That is too little to retire, but worth a warning.
-    pub fn later_descendant(&self) -> Option<NodeId> {
+    fn later_descendant(&self) -> Option<NodeId> {
         let Stage::Member(Some(own)) = &self.me.stage else { return None };
         let descends = |report: &Report| {
             report.is_member()

@@ -71,7 +71,7 @@ impl<H: Host> Start<H> {
         if let Some(membership) = self.membership.get() {
             learnt.roster = membership.roster();
             learnt.is_current = membership.is_current();
-            learnt.is_quarantine_over = membership.grants();
+            learnt.quarantine = membership.quarantine();
         }
         let updated = stored.updated(learnt);
         if updated != stored || self.needs_storing.get() || self.fault.borrow().is_some() {

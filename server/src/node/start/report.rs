@@ -47,7 +47,8 @@ impl<H: Host> Start<H> {
                 log(reason);
             }
             let needs_admission = has_seen_members || self.setup().start.join;
-            if needs_admission && health.phase() == Phase::Starting {
+            let has_data = matches!(reason, Reason::OtherPeers { .. });
+            if needs_admission && !has_data && health.phase() == Phase::Starting {
                 health.enter(Phase::WaitingForAdmission);
             }
         }
@@ -90,7 +91,9 @@ impl<H: Host> Start<H> {
 fn log(reason: &Reason) {
     match reason {
         Reason::Birth(_) | Reason::Admission | Reason::Rejoin(None) => tracing::info!("{reason}"),
-        Reason::Outside => tracing::error!("{reason}"),
+        Reason::Outside(_) | Reason::OtherPeers { .. } | Reason::OtherCluster(_) => {
+            tracing::error!("{reason}")
+        }
         _ => tracing::warn!("{reason}"),
     }
 }

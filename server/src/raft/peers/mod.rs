@@ -452,9 +452,8 @@ impl<E: Env> Peers<E> {
         if let Some(known) = known.filter(|known| *known != other.disk) {
             let text = format!(
                 "the cluster knows node {} by the data directory {known}, not {}: a wiped or \
-                 foreign directory takes no part until it is admitted under a new id (`leaseholdd node \
-                 add --replace {}`)",
-                other.node, other.disk, other.node
+                 foreign directory takes no part; `leasehold status` names the next step",
+                other.node, other.disk
             );
             return Err(Refusal::new(ErrorCode::FOREIGN_DISK, text));
         }

@@ -98,11 +98,9 @@ impl Torment {
     fn start(nodes: u64, seed: u64, sicknesses: &[Sickness], is_fast: bool) -> io::Result<Self> {
         let place = Place::Routed { clients: 3, layout: Layout::Zones };
         let loop_disks = sicknesses.iter().any(|sickness| sickness.needs_loop_disk());
-        let first_start = tempfile::NamedTempFile::new()?;
-        std::fs::write(&first_start, u64::MAX.to_string())?;
         let timings = if is_fast { Spec::with_fast_failover() } else { Spec::default() };
         let spec = Spec { nodes, place, loop_disks, ..timings }.flag("rejoin", true);
-        let cluster = Cluster::start(spec.flag("first-start-file", first_start.path().display()))?;
+        let cluster = Cluster::start(spec)?;
         let (recorder, endpoints) = (Recorder::new(), cluster.endpoints());
         let plan = Plan {
             clients: CLIENTS,

@@ -13,7 +13,8 @@ final class Node implements AutoCloseable {
 
     Node(Path directory) throws IOException, InterruptedException {
         String peer = Loopback.text(Loopback.freeAddress());
-        process = new ProcessBuilder(PROGRAMS.resolve("leaseholdd").toString(), "start",
+        process = new ProcessBuilder("env", "LEASEHOLD_DISPOSABLE=1",
+                PROGRAMS.resolve("leaseholdd").toString(), "start",
                 "--cluster=kafka", "--node-id=1", "--cores=1", "--shards=1", "--peers=1=" + peer,
                 "--data-dir=" + directory.resolve("node"),
                 "--peer-listen=" + peer,

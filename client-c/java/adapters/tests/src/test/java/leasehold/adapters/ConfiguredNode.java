@@ -26,7 +26,8 @@ final class ConfiguredNode implements AutoCloseable {
         this.directory = directory;
         try (var client = listen(); var peer = listen(); var admin = listen()) {
             address = text(client);
-            command = List.of(System.getenv("LEASEHOLDD"), "start", "--node-id=1", "--cores=1",
+            command = List.of("env", "LEASEHOLD_DISPOSABLE=1", System.getenv("LEASEHOLDD"),
+                    "start", "--node-id=1", "--cores=1",
                     "--shards=1", "--peers=1=" + text(peer), "--peer-listen=" + text(peer),
                     "--admin-listen=" + text(admin), "--client-listen=" + address);
         }

@@ -1,0 +1,33 @@
+//! What a cluster that grants nothing yet tells its operator. The log, `status` and a refused client print it.
+
+use std::fmt;
+
+use leasehold_protocol::quarantine::Closure;
+
+/// The explanation of a quarantine, given why the cluster is closed, if it is.
+#[derive(Clone, Copy, Debug)]
+pub struct QuarantineAdvice(pub Option<Closure>);
+
+const REOPEN: &str = "run `leaseholdd reopen --dir DIR` with the newest directory from `init`, or without one, \
+                      `leasehold reopen`: docs/operate/restore.md#reopen-the-cluster";
+
+impl fmt::Display for QuarantineAdvice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(Closure::Empty) => write!(
+                f,
+                "the cluster has started on empty disks, and grants nothing until an operator opens it. If it is \
+                 a new installation, run `leasehold end-quarantine`. Otherwise check that the volumes are mounted. \
+                 If the data is lost, restore a backup, or {REOPEN}"
+            ),
+            Some(Closure::Successor) => write!(
+                f,
+                "the cluster replaces an earlier one, whose last revocations it may lack, and grants nothing until \
+                 an operator opens it. To do so, {REOPEN}"
+            ),
+            None => f.write_str(
+                "the cluster is in quarantine: it grants nothing while locks of an earlier cluster may be valid",
+            ),
+        }
+    }
+}
