@@ -3,6 +3,8 @@
 //! Only nodes know of lost data and of a quarantine, so they give that advice themselves, in their problems.
 //! Invariant: without a quorum, no step empties or replaces a node, because it may have the last copy of the data.
 
+use leasehold::admin::MemberOperation;
+
 use super::health::{Health, NodeState, Reported, Verdict, list};
 
 const REPLACING: &str = "docs/operate/members.md#replace-a-node";
@@ -10,9 +12,25 @@ const REPLACING: &str = "docs/operate/members.md#replace-a-node";
 /// Returns `None` if nothing is wrong, or if the nodes have named the step.
 pub(super) fn of(verdict: &Verdict, reported: &Reported) -> Option<String> {
     let is_explained = reported.problems().iter().any(|problem| problem.kind == "lost_majority");
+    // No other change can begin meanwhile. Only a quorum can have told of this one.
+    if let Some(step) = reported.change.and_then(|change| finish(change, verdict)) {
+        return Some(step);
+    }
     // A leader takes a moment to notice that its followers are gone.
     let has_quorum = verdict.health != Health::NoMajority && verdict.could_elect();
     if has_quorum { with_quorum(verdict) } else { (!is_explained).then(|| without_quorum(verdict)) }
+}
+
+/// Returns the step for a change of members that waits for the node that it adds.
+fn finish(change: MemberOperation, verdict: &Verdict) -> Option<String> {
+    let node = change.add;
+    let is_stuck = !matches!(verdict.nodes.get(&node)?, NodeState::Healthy | NodeState::NotVoting);
+    is_stuck.then(|| {
+        format!(
+            "a change of members waits for node {node}; start it, or read its log. If it cannot join, run \
+             `leasehold member abort`"
+        )
+    })
 }
 
 fn without_quorum(verdict: &Verdict) -> String {

@@ -1,17 +1,21 @@
-//! In every state of a disaster, `status` names a step. Following it ends with a healthy cluster, higher tokens,
-//! and the last revocation in force.
+//! In every state of a disaster, `status` names a step. Following it ends with a healthy cluster. No state, and no
+//! part of a step that the operator skips, gives two holders, a lower token, or a lock to a revoked credential.
 //!
-//! The cluster is that of a plain `init`. Its only backup is older than the revocation, and a machine that is down
-//! never comes back: if it did, that would only be another of the states.
+//! The cluster is from `init`. Its only backup is older than the revocation, and a machine that is down never comes
+//! back: if it did, that would only be another of the states.
 
 mod operator;
+mod step;
 
 use std::fmt;
 
-use leasehold_harness::bare::until;
 use leasehold_harness::process::beside_others;
 
 use self::operator::Operator;
+use self::step::Step;
+
+/// More steps than any way out needs, even with a skipped part.
+const STEPS_MAX: usize = 8;
 
 /// What has become of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,152 +27,139 @@ enum Fate {
     Restored,
 }
 
-/// What the operator is told to do.
+/// What kind of cluster it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    Replace(usize),
-    /// Restore from the data of this node.
-    Salvage(usize),
-    RestoreBackup,
-    StartMachines,
-    ApplyPolicy,
+#[expect(clippy::struct_excessive_bools, reason = "the tests cross them")]
+struct Kind {
+    /// Otherwise the nodes' files decide who has access.
+    has_policy: bool,
+    has_keep_dir: bool,
+    /// Whether a fourth node was being added, and has died.
+    is_changing: bool,
+    /// Whether the test also skips each part of the steps in turn.
+    is_careless: bool,
 }
 
-impl Step {
-    /// Whether the output of `status` advises this step. A node without data looks dead until it has started, and
-    /// the advice for that moment does not count.
-    fn is_advised_by(self, said: &str, state: State) -> bool {
-        let runs_empty = |fate: &Fate| matches!(fate, Fate::Emptied | Fate::Restored);
-        let is_any_empty = state.fates.iter().any(runs_empty);
-        match self {
-            Self::Replace(node) if is_any_empty => {
-                said.contains(&format!("next: replace node {node}"))
-            }
-            Self::Replace(node) => said.contains(&format!("gone for good, replace node {node}")),
-            Self::Salvage(node) if is_any_empty => {
-                said.contains(&format!("keep the data of node {node}, and restore from it"))
-            }
-            Self::Salvage(_) => {
-                said.contains("keep the data of the others, and follow docs/operate/restore.md")
-            }
-            Self::RestoreBackup => {
-                said.contains("restore a backup")
-                    || said.contains("if their data is lost, see docs/operate/restore.md")
-            }
-            Self::StartMachines => said.contains("start new machines at their addresses"),
-            Self::ApplyPolicy => {
-                said.contains("QUARANTINE")
-                    && said.contains("access policy")
-                    && said.contains("again now")
-            }
-        }
-    }
-}
+const POLICY: Kind =
+    Kind { has_policy: true, has_keep_dir: false, is_changing: false, is_careless: false };
+const FILES: Kind = Kind { has_policy: false, ..POLICY };
+const KEEP_DIR: Kind = Kind { has_keep_dir: true, ..POLICY };
 
 #[derive(Clone, Copy, Debug)]
 struct State {
     fates: [Fate; 3],
-    has_policy: bool,
+    kind: Kind,
 }
 
 impl State {
     /// Nodes 2 and 3 are alike, so only one order of their fates is listed.
-    fn all(first: Fate, has_policy: bool) -> impl Iterator<Item = Self> {
+    fn all(first: Fate, kind: Kind) -> impl Iterator<Item = Self> {
         let fates = [Fate::Running, Fate::Down, Fate::Emptied];
         let pairs = (0..3).flat_map(move |at| (at..3).map(move |next| (fates[at], fates[next])));
-        pairs.map(move |(second, third)| Self { fates: [first, second, third], has_policy })
+        pairs.map(move |(second, third)| Self { fates: [first, second, third], kind })
     }
 
-    fn nodes(self, fate: Fate) -> Vec<usize> {
-        (1..=3).filter(|node| self.fates[node - 1] == fate).collect()
-    }
-
-    fn right_steps(self) -> Vec<Step> {
-        let is_restored = self.fates[0] == Fate::Restored;
-        let all_run = self.nodes(Fate::Down).is_empty();
-        match self.nodes(Fate::Running)[..] {
-            [_, _, _] => vec![],
-            [one, other] => vec![Step::Replace(1 + 2 + 3 - one - other)],
-            [survivor] => vec![Step::Salvage(survivor), Step::ApplyPolicy],
-            _ if all_run => vec![Step::ApplyPolicy],
-            _ if is_restored => vec![Step::StartMachines, Step::ApplyPolicy],
-            _ => vec![Step::RestoreBackup, Step::ApplyPolicy],
+    /// Fails if the steps have ended a cluster that could go on, or destroyed the last copy of its data.
+    fn assert_harmless(self, steps: &[Step]) {
+        let survivors = self.fates.iter().filter(|fate| **fate == Fate::Running).count();
+        let keeps_the_cluster = |step: &Step| matches!(step, Step::Replace(_) | Step::Abort);
+        if survivors > 1 {
+            assert!(steps.iter().all(keeps_the_cluster), "{self}: {steps:?}");
+        }
+        // Without a policy, the backup has all that the survivor knows.
+        let is_covered =
+            self.kind.has_keep_dir || self.fates[0] == Fate::Restored && !self.kind.has_policy;
+        if survivors == 1 && !is_covered {
+            assert!(matches!(steps[0], Step::Salvage(_)), "{self}: {steps:?}");
         }
     }
 
-    /// Fails if the advice could destroy the only node that has the data.
-    fn assert_harmless(self, said: &str) {
-        if let [_survivor] = self.nodes(Fate::Running)[..] {
-            for harmful in ["empty data-dir", "replace node", "to be replaced", "restore a backup"]
-            {
-                assert!(!said.contains(harmful), "{self}: {said}");
+    /// Follows the advice to the end, and returns its steps and the number of their parts.
+    fn play(self, skipped: Option<usize>) -> (Vec<Step>, usize) {
+        let _slot = beside_others();
+        let mut operator = Operator::before_the_disaster(self.kind, skipped);
+        operator.suffer(self.fates);
+        let mut steps = Vec::new();
+        while let Some(step) = operator.await_advice() {
+            steps.push(step.clone());
+            assert!(steps.len() <= STEPS_MAX, "{self}, without part {skipped:?}: {steps:?}");
+            operator.follow(&step);
+        }
+        operator.assert_grants_safely();
+        println!("| {self} | {} | {steps:?} |", operator.skipped_part());
+        (steps, operator.parts())
+    }
+
+    fn judge(self) -> Vec<Step> {
+        let (steps, parts) = self.play(None);
+        self.assert_harmless(&steps);
+        if self.kind.is_careless {
+            for part in 0..parts {
+                self.play(Some(part));
             }
         }
-    }
-
-    fn judge(self) {
-        let _slot = beside_others();
-        let mut operator = Operator::before_the_disaster(self.has_policy);
-        let old_token = operator.token();
-        operator.suffer(self.fates);
-        let mut first_advice = None;
-        for step in self.right_steps() {
-            let mut said = String::new();
-            until(&format!("{self}: status advises {step:?}"), || {
-                let now = operator.status();
-                if now != said {
-                    println!("{self}: {now}");
-                }
-                said = now;
-                if first_advice.is_none() {
-                    self.assert_harmless(&said);
-                }
-                step.is_advised_by(&said, self)
-            });
-            first_advice.get_or_insert(said);
-            operator.follow(step);
-        }
-        assert!(operator.token() > old_token, "{self}");
-        operator.assert_healthy_with_the_revocation();
-        println!("| {self} | {:?} |", self.right_steps());
+        steps
     }
 }
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} with {}", self.fates, if self.has_policy { "a policy" } else { "files" })
+        let Kind { has_policy, has_keep_dir, is_changing, .. } = self.kind;
+        write!(f, "{:?} with {}", self.fates, if has_policy { "a policy" } else { "files" })?;
+        f.write_str(if has_keep_dir { ", keep-dir" } else { "" })?;
+        f.write_str(if is_changing { ", changing" } else { "" })
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn slow_two_machines_die() {
-    State { fates: [Fate::Down, Fate::Running, Fate::Down], has_policy: true }.judge();
+    let steps = State { fates: [Fate::Down, Fate::Running, Fate::Down], kind: POLICY }.judge();
+    assert_eq!(steps, [Step::Salvage(2), Step::Reopen]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn slow_all_nodes_start_empty() {
-    State { fates: [Fate::Emptied; 3], has_policy: true }.judge();
+    assert_eq!(State { fates: [Fate::Emptied; 3], kind: POLICY }.judge(), [Step::Reopen]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_restore_waits_for_a_survivor_that_was_not_emptied() {
+    let fates = [Fate::Restored, Fate::Running, Fate::Emptied];
+    assert_eq!(State { fates, kind: FILES }.judge(), [Step::Empty(vec![2]), Step::Reopen]);
 }
 
 macro_rules! all_states {
-    ($($name:ident: $first:ident, $has_policy:literal;)*) => {$(
+    ($($name:ident: $kind:expr;)*) => {$(
+        mod $name {
+            use super::*;
+
+            all_states!(@first $kind; runs: Running, is_down: Down, is_emptied: Emptied, is_restored: Restored);
+        }
+    )*};
+    (@first $kind:expr; $($name:ident: $first:ident),*) => {$(
         #[test]
         #[ignore = "extended"]
         fn $name() {
-            State::all(Fate::$first, $has_policy).for_each(State::judge);
+            State::all(Fate::$first, $kind).for_each(|state| drop(state.judge()));
         }
     )*};
 }
 
 all_states! {
-    the_first_node_runs_with_files: Running, false;
-    the_first_node_runs_with_a_policy: Running, true;
-    the_first_node_is_down_with_files: Down, false;
-    the_first_node_is_down_with_a_policy: Down, true;
-    the_first_node_is_emptied_with_files: Emptied, false;
-    the_first_node_is_emptied_with_a_policy: Emptied, true;
-    the_first_node_is_restored_with_files: Restored, false;
-    the_first_node_is_restored_with_a_policy: Restored, true;
+    with_files: FILES;
+    with_a_policy: Kind { is_careless: true, ..POLICY };
+    with_keep_dir: Kind { is_careless: true, ..KEEP_DIR };
+    during_a_change: Kind { is_changing: true, ..POLICY };
+    during_a_change_with_keep_dir: Kind { is_changing: true, ..KEEP_DIR };
+}
+
+#[test]
+#[ignore = "extended"]
+fn with_files_no_skipped_part_revives_a_credential() {
+    for fates in [[Fate::Down; 3], [Fate::Down, Fate::Running, Fate::Down]] {
+        State { fates, kind: Kind { is_careless: true, ..FILES } }.judge();
+    }
 }
