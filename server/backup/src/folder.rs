@@ -56,8 +56,9 @@ impl Folder {
         }
     }
 
-    /// Returns the names of all files or objects directly in the folder.
-    pub(super) async fn list(&self) -> Result<Vec<String>, Error> {
+    /// Returns the names of the files or objects directly in the folder: at least of those that
+    /// begin with `start`.
+    pub(super) async fn list(&self, start: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::Directory(path) => {
                 let names = std::fs::read_dir(path).and_then(|entries| {
@@ -67,7 +68,7 @@ impl Folder {
                 });
                 names.map_err(at(path))
             }
-            Self::Objects(folder) => object::list(folder).await,
+            Self::Objects(folder) => object::list(folder, start).await,
         }
     }
 

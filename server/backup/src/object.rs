@@ -5,14 +5,17 @@
 //! ignores the condition is detected beforehand, and nothing is published there.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use leasehold_core::backup::{Contents, Inspector};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{Error as StoreError, MultipartId, ObjectStore, ObjectStoreExt};
+use object_store::{Error as StoreError, MultipartId, ObjectStoreExt};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use super::place::{ObjectName, Place};
 use super::store::{Store, Unusable};
@@ -25,6 +28,9 @@ const PART_LEN: usize = 8 * 1024 * 1024;
 const PIECES_AHEAD: usize = 4;
 /// Largest object that stores copy in a single request.
 const COPY_MAX: u64 = 5 * 1024 * 1024 * 1024;
+/// Maximum number of attempts at a copy, and the pause between them.
+const COPY_ATTEMPTS: u32 = 3;
+const COPY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Checks the name of a folder and the settings in the environment. Sends no request. Returns what
 /// keeps the store from being used, if that is no reason to refuse a node's configuration.
@@ -41,12 +47,17 @@ fn wrong(name: &ObjectName, error: &dyn Display) -> Error {
     Error::Usage(format!("{name}: {error}"))
 }
 
-/// Returns the last parts of the names of all objects directly in `folder`.
-pub(super) async fn list(folder: &ObjectName) -> Result<Vec<String>, Error> {
+/// Returns the last parts of the names of the objects directly in `folder`: at least of those that
+/// begin with `start`.
+pub(super) async fn list(folder: &ObjectName, start: &str) -> Result<Vec<String>, Error> {
     let object = Object::open(folder)?;
-    let listed = object.store.prompt.list_with_delimiter(Some(&object.path)).await;
-    let objects = listed.map_err(object.at())?.objects;
-    Ok(objects.iter().filter_map(|found| found.location.filename()).map(str::to_owned).collect())
+    // S3's directory buckets can list only whole folders, so that comes first.
+    let names = match object.list("").await {
+        // `object_store` fails a listing for any name that is no clean path, such as `a//b`.
+        Err(StoreError::InvalidPath { .. }) => object.list(start).await,
+        whole => whole,
+    };
+    names.map_err(object.at())
 }
 
 /// An object of a store.
@@ -62,6 +73,25 @@ impl Object {
         let path = Path::parse(&name.name).map_err(|error| wrong(name, &error))?;
         let store = Store::open(&name.bucket).map_err(|error| wrong(name, &error))?;
         Ok(Self { store, path, name: name.clone() })
+    }
+
+    /// Takes this name for a folder, and returns the names directly in it that begin with `start`.
+    async fn list(&self, start: &str) -> Result<Vec<String>, StoreError> {
+        let slash = if self.path.as_ref().is_empty() { "" } else { "/" };
+        let prefix = format!("{}{slash}{start}", self.path);
+        let prefix = Some(prefix.as_str()).filter(|prefix| !prefix.is_empty());
+        let (mut names, mut page_token) = (Vec::new(), None);
+        loop {
+            let delimiter = Some("/".into());
+            let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+            let page = self.store.prompt.list_paginated(prefix, options).await?;
+            let found = page.result.objects.iter().filter_map(|it| it.location.filename());
+            names.extend(found.map(str::to_owned));
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(names);
+            }
+        }
     }
 
     /// Removes the object, if it exists.
@@ -110,12 +140,34 @@ impl Object {
         Ok(())
     }
 
+    /// Copies an object unless `to` exists. S3 sends the status 200 before it copies, and reports a
+    /// failure in the body, for which `object_store` repeats nothing and has no kind of error.
+    async fn copy(&self, from: &Path, to: &Path) -> Result<(), StoreError> {
+        for _ in 1..COPY_ATTEMPTS {
+            match self.store.patient.copy_if_not_exists(from, to).await {
+                Err(StoreError::Generic { .. }) => sleep(COPY_PAUSE).await,
+                settled => return settled,
+            }
+        }
+        self.store.patient.copy_if_not_exists(from, to).await
+    }
+
+    /// Returns the error for a failure of `copy`.
+    fn not_copied(&self, error: StoreError) -> Error {
+        let was_repeated = matches!(error, StoreError::Generic { .. });
+        let error = self.at()(error);
+        if !was_repeated {
+            return error;
+        }
+        Error::Failed(format!("{error}; the store did not copy it in {COPY_ATTEMPTS} attempts"))
+    }
+
     /// Checks that the store refuses to copy to an existing name; the draft itself serves as the
     /// target.
     async fn check_condition(&self, draft: &Path) -> Result<(), Error> {
-        match self.store.patient.copy_if_not_exists(draft, draft).await {
+        match self.copy(draft, draft).await {
             Err(StoreError::AlreadyExists { .. }) => Ok(()),
-            Err(error) => Err(self.at()(error)),
+            Err(error) => Err(self.not_copied(error)),
             Ok(()) => Err(self.failed(
                 &"the store would overwrite what has this name (it ignores If-None-Match)",
             )),
@@ -220,7 +272,7 @@ impl Draft for ObjectDraft {
         }
         self.object.check_condition(&self.draft).await?;
         let (from, to) = (&self.draft, &self.object.path);
-        self.object.store.patient.copy_if_not_exists(from, to).await.map_err(self.object.at())
+        self.object.copy(from, to).await.map_err(|error| self.object.not_copied(error))
     }
 
     async fn discard(&mut self) -> Result<(), Error> {

@@ -71,7 +71,7 @@ impl Series {
 
     /// Returns the entries up to a time, ascending.
     async fn list(&self, until_ms: u64) -> Result<Vec<Entry>, Error> {
-        let names = self.folder.list().await?;
+        let names = self.folder.list(&self.before).await?;
         let entries = names.into_iter().filter_map(|name| self.entry(name));
         let mut entries: Vec<_> = entries.filter(|entry| entry.unix_ms <= until_ms).collect();
         entries.sort();
@@ -172,9 +172,9 @@ mod tests {
         }
         assert_eq!(own.newest(NOW_MS).await.unwrap(), Some(NOW_MS - HOUR));
         own.prune(9, NOW_MS).await.unwrap();
-        assert_eq!(own.folder.list().await.unwrap().len(), kept.len() + removed.len());
+        assert_eq!(own.folder.list("").await.unwrap().len(), kept.len() + removed.len());
         own.prune(2, NOW_MS).await.unwrap();
-        let mut left = own.folder.list().await.unwrap();
+        let mut left = own.folder.list("").await.unwrap();
         left.sort();
         kept.sort();
         assert_eq!(left, kept);

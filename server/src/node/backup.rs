@@ -104,7 +104,12 @@ impl Periodic {
         };
         // The clock of another node may be ahead, but not by so much.
         let until_ms = now_ms + every_ms;
-        if let Some(newest_ms) = series.newest(until_ms).await? {
+        let newest = match series.newest(until_ms).await {
+            // A store that cannot list may still take a backup. Pruning reports the failure.
+            Err(Error::Failed(_)) => None,
+            listed => listed?,
+        };
+        if let Some(newest_ms) = newest {
             self.show(newest_ms);
             if !left(newest_ms).is_zero() {
                 return Ok(left(newest_ms));
