@@ -13,6 +13,7 @@ mod owners;
 mod policy;
 mod retransmission;
 mod running;
+mod writable;
 
 use std::fmt::{self, Display};
 use std::path::Path;
@@ -24,6 +25,7 @@ use serde::Serialize;
 pub use self::owners::{closed_data, started_by_root};
 pub use self::policy::against_policy;
 pub use self::running::older_list;
+pub use self::writable::unwritable;
 use crate::config::{Config, Problem};
 use crate::exit::Exit;
 use crate::identity::{DataDir, DataDirError};
@@ -88,6 +90,7 @@ impl Report {
         let mut findings = configuration(config, &others, dir.as_ref().err());
         findings.extend(machine::readable_files(config, file));
         findings.extend(owners::check(config));
+        findings.extend(writable::check(config));
         findings.push(machine::io(config));
         findings.extend(machine::polling(config));
         findings.extend(retransmission::check(config));

@@ -62,7 +62,9 @@ fn signals() -> Result<Shutdown, NodeError> {
 }
 
 fn check(config: &Config) -> Exit {
-    config.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in config.warnings().into_iter().chain(doctor::unwritable(config)) {
+        eprintln!("warning: {warning}");
+    }
     if let Some(what) = doctor::older_list(config) {
         return print(Err(format!("{what}; install the CA's newest list")));
     }

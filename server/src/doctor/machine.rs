@@ -48,7 +48,7 @@ pub(super) fn readable_files(config: &Config, file: Option<&Path>) -> Option<Fin
 }
 
 /// Returns the groups of a user; none if they cannot be found out.
-fn groups_of(user: u32) -> Vec<u32> {
+pub(super) fn groups_of(user: u32) -> Vec<u32> {
     let listed = Command::new("id").arg("-G").arg(user.to_string()).output();
     let listed = listed.map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&listed).split_whitespace().flat_map(str::parse).collect()
