@@ -118,18 +118,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} often did not run for more than 0.1 s"
 
-      # Every node counts all ends of locks.
+      # Every node counts all grants and ends of locks. Each tenant is judged by itself, so that a
+      # busy one hides no other. The second half covers a cluster without tenants.
       - alert: LeaseholdExpiries
         expr: |
-          max by (job) (
-            sum by (job, instance) (increase(leasehold_expired_holds_total[15m])) > 10
-          ) / max by (job) (
-            sum by (job, instance) (increase(leasehold_releases_total[15m]))
+          clamp_max(
+            max by (job, tenant) (increase(leasehold_tenant_expired_total[15m]) > 10)
+              / max by (job, tenant) (increase(leasehold_tenant_grants_total[15m])),
+            1
           ) > 0.1
+            or on (job) max by (job) (
+              sum by (job, instance) (increase(leasehold_expired_holds_total[15m])) > 10
+            ) / max by (job) (
+              sum by (job, instance) (increase(leasehold_releases_total[15m]))
+            ) > 0.1
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the locks of {{ $labels.job }} ended because their holders fell silent"
+          summary: "{{ $value | humanizePercentage }} of the locks of {{ with $labels.tenant }}{{ . }} in {{ end }}{{ $labels.job }} ended because their holders fell silent"
 
       # Every node counts all waiting clients.
       - alert: LeaseholdWaiters

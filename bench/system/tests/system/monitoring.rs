@@ -3,6 +3,7 @@
 
 mod disk;
 pub(crate) mod scrapes;
+mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
