@@ -27,6 +27,9 @@ jobs:
       image: rust:1.95-bookworm
       # The tests use io_uring, namespaces and loop devices, and expect orphans to be reaped.
       options: --privileged --init
+      # The tests keep containers in /tmp, which does not work on the overlay of Docker's own files.
+      volumes:
+        - /tmp
     env:
       LEASEHOLD_CI_CACHE: /var/cache/leasehold-ci
       CARGO_INCREMENTAL: 0 # its files would not fit into the cache

@@ -16,6 +16,9 @@ jobs:
       image: rust:1.95-bookworm
       # The tests use io_uring, namespaces and containers, and expect orphans to be reaped.
       options: --privileged --init
+      # The tests keep containers in /tmp, which does not work on the overlay of Docker's own files.
+      volumes:
+        - /tmp
     env:
       CARGO_INCREMENTAL: 0
     # No cache: a release is built from its sources alone.

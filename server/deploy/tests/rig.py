@@ -115,6 +115,8 @@ class WithPodman(Isolated):
 
     def setUp(self):
         super().setUp()
+        if run("stat", "--file-system", "--format=%T", self.home).strip() == "overlayfs":
+            self.fail(f"containers cannot be kept on an overlay: mount a volume at {self.home.parent}")
         for name, text in [("CONTAINERS", CONTAINERS_CONF), ("CONTAINERS_STORAGE", STORAGE_CONF)]:
             (self.home / name).write_text(text.format(home=self.home))
             self.environment[f"{name}_CONF"] = str(self.home / name)
