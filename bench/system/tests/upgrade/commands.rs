@@ -1,5 +1,6 @@
 //! One version's command line against the nodes of the other.
 
+use leasehold_harness::command::{Printed as _, Run as _};
 use serde_json::json;
 
 use crate::rig::Rig;
@@ -27,12 +28,13 @@ const COMMANDS: [(&str, &str); 18] = [
     ("backup verify backup", "last_token"),
 ];
 
-/// Whichever node answers, the user learns that the clients of old nodes are missing.
-pub(crate) fn assert_old_nodes_are_named(rig: &mut Rig) {
-    let output = rig.command_line(Version::New).args(["top", "--by", "client"]).output();
-    let output = output.expect("it starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(text.contains("(older than 0.10.0)") || text.contains("too old"), "{text}");
+/// The node that answers collects the figures from nodes of both versions.
+pub(crate) fn assert_all_nodes_report_their_clients(rig: &mut Rig) {
+    for version in Version::BOTH {
+        let mut command = rig.command_line(version);
+        let text = command.args(["top", "--by", "client", "--once"]).succeeds().text();
+        assert!(!text.contains("older than") && !text.contains("too old"), "{text}");
+    }
 }
 
 pub(crate) fn run_all(rig: &mut Rig, version: Version) {

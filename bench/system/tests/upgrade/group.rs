@@ -58,9 +58,7 @@ impl Group {
     }
 
     fn spawn(&self, rig: &mut Rig, version: Version, partitions: usize) -> Process {
-        // Today's worker stands in for that of a release without groups.
-        let mut command =
-            rig.command_line(if version.has_supervisors() { version } else { Version::New });
+        let mut command = rig.command_line(version);
         command.args(["group", "run", "mixed", &format!("--partitions={partitions}")]);
         command.args(["--", "sh", "-c", WORK, &format!("{version:?}")]).current_dir(&self.dir);
         Process::spawn(command).expect("it starts")

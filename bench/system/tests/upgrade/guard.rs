@@ -12,16 +12,14 @@ use crate::rig::Rig;
 use crate::version::Version;
 
 pub(crate) fn crash_all(rig: &mut Rig, nodes: Version) {
-    let versions = || Version::BOTH.into_iter().filter(|version| version.has_supervisors());
-    for guard in versions() {
-        for program in versions() {
+    for guard in Version::BOTH {
+        for program in Version::BOTH {
             crash(rig, nodes, guard, program);
         }
     }
 }
 
-/// Kills a guarded holder. Nodes before 0.2.0 must leave its lock to the TTL. Later ones must end it in
-/// a way that an old client understands.
+/// Kills a guarded holder. The nodes must end its lock in a way that both clients understand.
 fn crash(rig: &mut Rig, nodes: Version, guard: Version, program: Version) {
     let key = format!("guarded/{nodes:?}/{guard:?}/{program:?}");
     let mut command = rig.command_line(guard);
@@ -41,10 +39,6 @@ fn crash(rig: &mut Rig, nodes: Version, guard: Version, program: Version) {
 
     for client in Version::BOTH {
         let state = rig.pipe(client).done(json!({ "op": "why", "key": key }));
-        if nodes.has_supervisors() {
-            assert_eq!(state["last_end"]["reason"], "lease_expired", "{state}");
-        } else {
-            assert_eq!(state["holders_total"], 1, "{state}");
-        }
+        assert_eq!(state["last_end"]["reason"], "lease_expired", "{state}");
     }
 }

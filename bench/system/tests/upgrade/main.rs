@@ -26,8 +26,7 @@ use load::Load;
 use rig::Rig;
 use version::Version;
 
-/// Today's client shortens the lease of a minimum hold, which older nodes cannot do. With any nodes,
-/// the key must stay taken for that time, and then become free.
+/// With any nodes, the key must stay taken for its minimum hold, and then become free.
 fn keep_minimum_hold(rig: &mut Rig) {
     let earliest = leasehold_harness::clock::Deadline::after(std::time::Duration::from_secs(3));
     for option in ["--min-hold=3s", "--wait=30s"] {
@@ -68,7 +67,7 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
             let other = if single == 2 { 3 } else { 2 };
             rig.transfer(other, single);
             keep_minimum_hold(&mut rig);
-            commands::assert_old_nodes_are_named(&mut rig);
+            commands::assert_all_nodes_report_their_clients(&mut rig);
             passed(&format!("transfer to {version:?}"));
             rig.send_snapshot(single, other);
             passed(&format!("snapshot from {version:?}"));

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use leasehold_harness::bare::calm;
 use leasehold_harness::cluster::Spec;
 use leasehold_harness::proxy::{Proxy, Recording};
-use leasehold_harness::skip;
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::Decoder;
@@ -77,9 +76,6 @@ fn sent_and_refused(recording: &Recording) -> (BTreeSet<u8>, BTreeSet<u8>) {
 
 #[test]
 fn a_new_node_sends_no_message_that_an_old_one_lacks() {
-    if !Version::Old.has_policies() {
-        return skip::skipped("a release before 0.4.0 also refuses health reports");
-    }
     let mut rig = Rig::start(Version::Old, Spec { proxied_peers: true, ..calm() });
     rig.replace(NEW, Version::New);
     // The second start makes new connections, which are recorded from their first byte.
@@ -106,8 +102,8 @@ fn a_new_node_sends_no_message_that_an_old_one_lacks() {
         has_announced |= announced(&recording).contains(Capabilities::POLICY);
     }
     println!("kinds sent: {sent:?}; refused: {refused:?}");
-    assert_eq!(has_announced, Version::Old.has_capabilities());
-    assert_eq!(refused, (!has_announced).then_some(peer::ENVELOPE).into_iter().collect());
+    assert!(has_announced);
+    assert_eq!(refused, BTreeSet::new());
     let expected = [
         peer::APPEND,
         peer::VOTE,

@@ -1,5 +1,4 @@
-//! The access policy in a mixed cluster. The first edition changes the stored formats, so it waits
-//! until all nodes can read them.
+//! The access policy in a mixed cluster.
 
 use std::fs;
 use std::net::TcpStream;
@@ -15,11 +14,8 @@ const TOKEN: &str = "the access token of an administrator";
 
 fn restart(cluster: &mut Cluster, node: u64, version: Version) {
     cluster.use_programs(&version.programs());
-    let keeps_old_rules = version == Version::New && !Version::Old.has_level_2();
-    cluster.set_flag("rollback-to", keeps_old_rules.then_some("0.6.0"));
     cluster.revive(node).expect("it starts");
     cluster.wait_ready(PATIENCE).expect("it is ready");
-    cluster.set_flag("rollback-to", None);
     cluster.use_programs(&Version::New.programs());
 }
 
@@ -30,27 +26,23 @@ fn command(cluster: &Cluster, line: &str) -> Command {
     command
 }
 
-fn run(cluster: &Cluster, line: &str, code: i32) -> String {
-    command(cluster, line).exits(code).text()
+fn run(cluster: &Cluster, line: &str) -> String {
+    command(cluster, line).succeeds().text()
 }
 
-fn apply(cluster: &Cluster, code: i32) -> String {
-    run(cluster, "policy apply --permissions permissions.toml", code)
-}
-
-/// Starts a node of this version, and returns what `member add` prints.
-fn add(cluster: &mut Cluster, version: Version, code: i32) -> String {
+/// Starts a node of this version, and admits it.
+fn add(cluster: &mut Cluster, version: Version) {
     cluster.use_programs(&version.programs());
     let node = cluster.add_joining().expect("it has addresses");
     cluster.spawn(node).expect("it starts");
     cluster.use_programs(&Version::New.programs());
     let peer = cluster.addresses(node).peer;
     until("the node listens", || TcpStream::connect(peer).is_ok());
-    run(cluster, &format!("member add {node} --peer {peer}"), code)
+    run(cluster, &format!("member add {node} --peer {peer}"));
 }
 
 #[test]
-fn a_policy_is_applied_only_if_all_members_can_read_it() {
+fn both_versions_carry_a_policy() {
     let permissions = format!("[ops]\nadmin = true\ntoken-sha256 = '{}'", token_hash(TOKEN));
     let spec = Spec { permissions: Some(permissions), ..calm() };
     let mut cluster = Cluster::prepare(spec).expect("a cluster");
@@ -61,38 +53,29 @@ fn a_policy_is_applied_only_if_all_members_can_read_it() {
         cluster.kill(node).expect("it ends");
         restart(&mut cluster, node, Version::New);
     }
-    if Version::Old.has_policies() {
-        both_versions_carry_it(&mut cluster);
-    } else {
-        it_waits_for_the_old_node(&mut cluster);
-    }
-}
 
-/// Nodes 1 and 2 are new, and node 3 is old.
-fn both_versions_carry_it(cluster: &mut Cluster) {
     let permissions = cluster.path().join("permissions.toml");
     for (leader, edition) in [(1, 1), (3, 2)] {
-        run(cluster, &format!("transfer-leader --to {leader}"), 0);
+        run(&cluster, &format!("transfer-leader --to {leader}"));
         let text = fs::read_to_string(&permissions).expect("readable");
         fs::write(&permissions, format!("{text}\n[tenant-{edition}]\nlock = ['*']\n"))
             .expect("written");
-        let report = apply(cluster, 0);
+        let report = run(&cluster, "policy apply --permissions permissions.toml");
         assert!(report.contains(&format!("edition {edition} ")), "{report}");
-        until_enforced(cluster, 3);
+        until_enforced(&cluster, 3);
     }
 
     // The old release reads what the new one has stored.
     cluster.kill(2).expect("it ends");
-    restart(cluster, 2, Version::Old);
-    assert!(until_enforced(cluster, 3).contains("edition 2"));
+    restart(&mut cluster, 2, Version::Old);
+    assert!(until_enforced(&cluster, 3).contains("edition 2"));
 
-    // A new leader must find out that an old node can read the policy, even if it is too old to
-    // have capabilities.
-    run(cluster, "transfer-leader --to 1", 0);
+    // A new leader admits nodes of both versions.
+    run(&cluster, "transfer-leader --to 1");
     for version in Version::BOTH {
-        add(cluster, version, 0);
+        add(&mut cluster, version);
     }
-    until_enforced(cluster, 5);
+    until_enforced(&cluster, 5);
 }
 
 fn until_enforced(cluster: &Cluster, nodes: usize) -> String {
@@ -102,21 +85,4 @@ fn until_enforced(cluster: &Cluster, nodes: usize) -> String {
         shown.matches("enforces it").count() == nodes
     });
     shown
-}
-
-fn it_waits_for_the_old_node(cluster: &mut Cluster) {
-    assert!(apply(cluster, 123).contains("runs a release before 0.4.0"));
-    cluster.kill(3).expect("it ends");
-    assert!(apply(cluster, 123).contains("node 3 does not answer"));
-
-    // The refusals have left nothing that the old release cannot read.
-    cluster.kill(1).expect("it ends");
-    restart(cluster, 1, Version::Old);
-    restart(cluster, 3, Version::New);
-    cluster.kill(1).expect("it ends");
-    restart(cluster, 1, Version::New);
-    assert_eq!(apply(cluster, 0).matches("enforces it").count(), 3);
-
-    assert!(add(cluster, Version::Old, 123).contains("before 0.4.0"));
-    add(cluster, Version::New, 0);
 }

@@ -4,7 +4,6 @@ use leasehold_check::history::FaultKind;
 use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::command::Run as _;
-use leasehold_harness::skip;
 use leasehold_protocol::member::SEATS;
 
 use crate::holds::LongHolds;
@@ -25,9 +24,6 @@ fn rejoin(rig: &mut Rig, seat: u64, version: Version, leader: u64) {
 
 #[test]
 fn emptied_nodes_of_both_versions_rejoin_during_an_upgrade_and_a_rollback() {
-    if !Version::Old.can_rejoin() {
-        return skip::skipped("a release before 0.6.0 cannot rejoin");
-    }
     let spec = calm().flag("rejoin", true).flag("keep-dir", "{data-dir}.keep");
     let mut rig = Rig::start(Version::Old, spec.flag("first-start-file", "{data-dir}.missing"));
     rig.command_line(Version::Old).args(["end-quarantine", "--yes"]).succeeds();

@@ -27,14 +27,12 @@ pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) recorder: Recorder,
     versions: BTreeMap<u64, Version>,
-    /// Whether new nodes start with `rollback-to`.
-    pub(crate) keeps_old_rules: bool,
     /// Rigs take turns, because the load of one would cause elections in another.
     _turn: MutexGuard<'static, ()>,
 }
 
 impl Rig {
-    /// The last release founds the cluster, because a newer one would switch to its own rules at once.
+    /// The last release founds the cluster, as in every upgrade.
     pub(crate) fn start(version: Version, spec: Spec) -> Self {
         static TURN: Mutex<()> = Mutex::new(());
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,9 +44,7 @@ impl Rig {
         });
         let cluster = cluster.expect("a cluster");
         let versions = cluster.ids().map(|node| (node, Version::Old)).collect();
-        let keeps_old_rules = !Version::Old.has_level_2();
-        let mut rig =
-            Self { cluster, recorder: Recorder::new(), versions, keeps_old_rules, _turn: turn };
+        let mut rig = Self { cluster, recorder: Recorder::new(), versions, _turn: turn };
         if version == Version::New {
             (1..=3).for_each(|node| rig.replace(node, version));
         }
@@ -58,8 +54,6 @@ impl Rig {
     /// Makes the next programs that are started those of this version.
     fn select(&mut self, version: Version) {
         self.cluster.use_programs(&version.programs());
-        let has_setting = self.keeps_old_rules && version == Version::New;
-        self.cluster.set_flag("rollback-to", has_setting.then_some("0.6.0"));
     }
 
     pub(crate) fn version(&self, node: u64) -> Version {

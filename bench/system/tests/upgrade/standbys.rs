@@ -1,4 +1,4 @@
-//! Short TTLs and switch-overs work with clients of both versions, once every node has level 2.
+//! Short TTLs and switch-overs work with clients and nodes of both versions.
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::Spec;
@@ -24,15 +24,7 @@ fn pipe(rig: &mut Rig, version: Version, label: &str, ttl: &str) -> Pipe {
 }
 
 #[test]
-fn short_ttls_and_switch_overs_work_once_every_node_has_them() {
-    if Version::Old.has_level_2() {
-        both_work_during_an_upgrade_and_a_rollback();
-    } else {
-        old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not();
-    }
-}
-
-fn both_work_during_an_upgrade_and_a_rollback() {
+fn short_ttls_and_switch_overs_work_during_an_upgrade_and_a_rollback() {
     let mut rig = Rig::start(Version::Old, Spec::with_fast_failover());
     for (from, to) in [(Version::Old, Version::New), (Version::New, Version::Old)] {
         for node in 1..=3 {
@@ -76,32 +68,4 @@ fn switch_over(rig: &mut Rig, key: &str, operator: Version, clients: Version) {
     holder.news("release_requested");
     holder.done(json!({ "op": "release", "key": key }));
     assert_eq!(chosen.reply(1)["ok"], true);
-}
-
-fn old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not() {
-    const SWITCH: &str = "request-release job --reason deploy --to chosen";
-    let mut rig = Rig::start(Version::Old, Spec::with_fast_failover());
-    rig.keeps_old_rules = false;
-    let [mut holder, _passed, mut chosen] = line_up(&mut rig, "job", Version::Old);
-    for node in 1..=3 {
-        for (line, why) in [(SWITCH, "0.7.0"), ("lock k --ttl 250ms -- true", "ttl_out_of_range")] {
-            let text = ask(&mut rig, Version::New, line);
-            assert!(text.contains(why), "{text}");
-        }
-        restart_as_leader(&mut rig, node, Version::New);
-    }
-    until("the switch-over", || succeeds(&mut rig, Version::New, SWITCH));
-    holder.news("release_requested");
-    holder.done(json!({ "op": "release", "key": "job" }));
-    assert_eq!(chosen.reply(1)["ok"], true);
-
-    holder.send(json!({ "op": "watch", "key": "short" }));
-    holder.until("the watch has begun", |line| line["cursor"].is_string());
-    let mut short = pipe(&mut rig, Version::New, "brief", "250ms");
-    until("an old client reads the lock", || {
-        short.ask(json!({ "op": "acquire", "key": "short", "wait_ms": 0 }));
-        ["get short", "sessions"].iter().all(|it| ask(&mut rig, Version::Old, it).contains("brief"))
-    });
-    holder.until("its event", |line| line.to_string().contains("brief"));
-    rig.assert_no_panic();
 }
