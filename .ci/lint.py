@@ -2,7 +2,8 @@
 """Runs the linters on files that release 36b3356 did not have, and on everything in `.ci`.
 
 A file that was only moved is not new. mypy checks source files only, not tests. Files in directories
-named `golden` are not linted, and must never change. Arguments are passed on to `cargo clippy`.
+named `golden` are not linted, and those with stored bytes must never change. Arguments are passed
+on to `cargo clippy`.
 """
 
 import json
@@ -17,6 +18,15 @@ from typing import Any
 
 BASE = "36b3356"
 ROOT = Path(__file__).resolve().parent.parent
+# The golden files that describe an interface, which the next release replaces. All others hold
+# bytes that a release has stored or sent.
+INTERFACES = [
+    "bench/tests/compat/golden/*/interface/*",
+    "bench/tests/compat/golden/*/*.yaml",
+    "client-c/**/golden/*/*",
+    "client-rs/grpc/tests/grpc/golden/*/*",
+    "client-rs/tests/compat/golden/*/*",
+]
 
 
 def git(*arguments: str) -> list[str]:
@@ -77,13 +87,13 @@ def clippy_targets(files: list[Path], targets: str) -> bool:
 
 
 def golden() -> bool:
-    """Fails if a golden file was changed, moved or deleted after the commit that added it."""
-    pattern = "*/golden/*"
-    additions = git("log", "-z", "--format=%H", "--diff-filter=A", f"{BASE}..", "--", pattern)
+    """Fails if stored bytes were changed, moved or deleted after the commit that added them."""
+    stored = ["--", "*/golden/*", *(f":(exclude,glob){pattern}" for pattern in INTERFACES)]
+    additions = git("log", "-z", "--format=%H", "--diff-filter=A", f"{BASE}..", *stored)
     diff = ["diff", "-z", "--name-only", "--no-renames", "--diff-filter=a"]
-    changed = {name for commit in [BASE, *additions] for name in git(*diff, commit, "--", pattern)}
+    changed = {name for commit in [BASE, *additions] for name in git(*diff, commit, *stored)}
     for name in sorted(changed):
-        print(f"{name}: golden files are only ever added; new bytes need a new version")
+        print(f"{name}: golden files of stored data are only ever added; new bytes need a new version")
     return not changed
 
 

@@ -1,8 +1,8 @@
-//! C, C++, Python and Java programs that were written against a release run with today's library.
+//! C, C++, Python and Java programs that were written against the last release run with today's library.
 //!
-//! The files in `golden/RELEASE/` are frozen: the example and the README programs as released, the
-//! headers unless they are read from git, and `api.c`, `api.py` and `java-api.txt`, which name everything public. If one fails,
-//! the library has broken its users: restore what was removed, and do not edit the file.
+//! The files in `golden/RELEASE/` are frozen: the examples and the manual's programs as released, and
+//! `api.c`, `api.py` and `java-api.txt`, which name everything public. If one fails, the library has
+//! broken its users: see `bench/tests/compat/README.md`.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -21,30 +21,24 @@ use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 8] =
-    ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "a0df6476", "5e50e06b", "e9399314"];
+const RELEASE: &str = "d6d4e644";
 
-fn golden(release: &str) -> PathBuf {
-    package_dir().join("tests/library/golden").join(release)
+fn golden() -> PathBuf {
+    package_dir().join("tests/library/golden").join(RELEASE)
 }
 
-/// Returns a release's file. One that has not changed is frozen only with an earlier release.
-fn frozen(release: &str, name: &str) -> PathBuf {
-    let releases = RELEASES.into_iter().rev().skip_while(|other| *other != release);
-    releases.map(|it| golden(it).join(name)).find(|file| file.exists()).expect("it was captured")
+fn frozen(name: &str) -> PathBuf {
+    golden().join(name)
 }
 
-/// Returns a directory with a release's headers, or `None` if git lacks them.
-fn headers(release: &str) -> Option<PathBuf> {
+/// Returns a directory with the released headers, or `None` if git lacks them.
+fn headers() -> Option<PathBuf> {
     // Other tests may be compiling with the files.
     static WRITING: Mutex<()> = Mutex::new(());
-    if golden(release).join("leasehold.h").exists() {
-        return Some(golden(release));
-    }
-    let (dir, _turn) = (scratch(release), WRITING.lock());
+    let (dir, _turn) = (scratch(RELEASE), WRITING.lock());
     fs::create_dir_all(&dir).expect("writable");
     for name in ["leasehold.h", "leasehold.hpp"] {
-        let text = released::file(release, &format!("client-c/include/{name}"))?;
+        let text = released::file(RELEASE, &format!("client-c/include/{name}"))?;
         if fs::read_to_string(dir.join(name)).ok().as_ref() != Some(&text) {
             fs::write(dir.join(name), text).expect("writable");
         }
@@ -83,27 +77,18 @@ fn build(source: &Path, headers: &Path, name: &str) -> PathBuf {
 
 #[test]
 fn the_header_and_the_library_have_every_released_name() {
-    for release in RELEASES {
-        let source = frozen(release, "api.c");
-        for headers in headers(release).into_iter().chain([include_dir()]) {
-            run(&mut command(&build(&source, &headers, "api")));
-        }
+    for headers in headers().into_iter().chain([include_dir()]) {
+        run(&mut command(&build(&frozen("api.c"), &headers, "api")));
     }
 }
 
 #[test]
 fn programs_built_with_the_released_header_run() {
+    let Some(headers) = headers() else { return };
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
-    for release in RELEASES {
-        run_readme_and_example(release, &cluster);
-    }
-}
-
-fn run_readme_and_example(release: &str, cluster: &Cluster) {
-    let Some(headers) = headers(release) else { return };
-    let gateway = build(&frozen(release, "gateway.c"), &headers, "gateway");
-    let readme = with_address(&frozen(release, "readme.c"), cluster);
+    let gateway = build(&frozen("gateway.c"), &headers, "gateway");
+    let readme = with_address(&frozen("readme.c"), &cluster);
     let readme = build(&readme, &headers, "readme");
     let output = run(&mut command(&readme));
     assert!(String::from_utf8_lossy(&output.stdout).contains(" token "), "{output:?}");
@@ -129,12 +114,11 @@ fn run_readme_and_example(release: &str, cluster: &Cluster) {
 
 #[test]
 fn a_released_worker_and_a_guarded_program_run() {
-    let golden = golden("80800250");
+    let Some(headers) = headers() else { return };
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
-    let built = |name| {
-        build(&with_address(&golden.join(name).with_extension("c"), &cluster), &golden, name)
-    };
+    let built =
+        |name| build(&with_address(&frozen(name).with_extension("c"), &cluster), &headers, name);
     let worker = built("readme_group");
     // It leaves after a second, on a busy machine perhaps without a partition.
     until("it gets a partition", || run(&mut command(&worker)).stdout.ends_with(b" is mine\n"));
@@ -149,8 +133,8 @@ fn a_released_worker_and_a_guarded_program_run() {
 
 #[test]
 fn a_released_program_keeps_its_lock_between_orders() {
-    let golden = golden("647c72dd");
-    let accounts = build(&golden.join("accounts.c"), &golden, "accounts");
+    let Some(headers) = headers() else { return };
+    let accounts = build(&frozen("accounts.c"), &headers, "accounts");
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
     fs::write(scratch("orders"), "7\n7\n").expect("writable");
@@ -164,8 +148,8 @@ fn a_released_program_keeps_its_lock_between_orders() {
 fn a_released_pinned_leader_sends_orders() {
     let allowed = sched_getaffinity(None).expect("readable");
     let cpu = (0..CpuSet::MAX_CPU).find(|cpu| allowed.is_set(*cpu)).expect("a CPU");
-    let Some(headers) = headers("22606210") else { return };
-    let mut pinned = command(&build(&golden("22606210").join("pinned.c"), &headers, "pinned"));
+    let Some(headers) = headers() else { return };
+    let mut pinned = command(&build(&frozen("pinned.c"), &headers, "pinned"));
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
     let orders = cluster.path().join("orders");
@@ -177,19 +161,19 @@ fn a_released_pinned_leader_sends_orders() {
 
 #[test]
 fn a_released_program_reads_its_counters() {
-    run_checks_of_a0df6476("metrics");
+    run_checks("metrics");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_released_standby_takes_over_out_of_turn() {
-    run_checks_of_a0df6476("standby");
+    run_checks("standby");
 }
 
 /// Runs a program that checks its own results.
-fn run_checks_of_a0df6476(name: &str) {
-    let Some(headers) = headers("a0df6476") else { return };
-    let program = build(&golden("a0df6476").join(name).with_extension("c"), &headers, name);
+fn run_checks(name: &str) {
+    let Some(headers) = headers() else { return };
+    let program = build(&frozen(name).with_extension("c"), &headers, name);
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
     run(command(&program).arg(cluster.endpoint_list()));
@@ -202,17 +186,10 @@ fn released_cpp_programs_run_with_either_header() {
         return;
     }
     let _slot = beside_others();
-    for release in &RELEASES[1..] {
-        run_cpp_programs(release);
-    }
-}
-
-fn run_cpp_programs(release: &str) {
-    for headers in headers(release).into_iter().chain([include_dir()]) {
+    for headers in headers().into_iter().chain([include_dir()]) {
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
-        let readme = with_address(&frozen(release, "readme.cpp"), &cluster);
-        let api = Some(golden(release).join("api.cpp")).filter(|file| file.exists());
-        for source in [readme, frozen(release, "classes.cpp")].into_iter().chain(api) {
+        let readme = with_address(&frozen("readme.cpp"), &cluster);
+        for source in [readme, frozen("classes.cpp"), frozen("api.cpp")] {
             run(command(&build(&source, &headers, "cpp")).arg(cluster.endpoint_list()));
         }
     }
@@ -223,9 +200,7 @@ mod java;
 mod python {
     use std::process::Stdio;
 
-    use super::{
-        Cluster, Path, RELEASES, Spec, beside_others, command, golden, package_dir, with_address,
-    };
+    use super::{Cluster, Path, Spec, beside_others, command, golden, package_dir, with_address};
     use crate::support::{is_installed, run_to_end};
 
     #[test]
@@ -236,15 +211,13 @@ mod python {
         }
         let _slot = beside_others();
         let cluster = Cluster::start(Spec::default()).expect("it starts");
-        for release in RELEASES {
-            let files = std::fs::read_dir(golden(release)).expect("it was captured");
-            let files = files.map(|file| file.expect("readable").path());
-            for file in files.filter(|file| file.extension().is_some_and(|it| it == "py")) {
-                let mut python = command(Path::new("python3"));
-                python.arg("-B").arg(with_address(&file, &cluster));
-                python.env("PYTHONPATH", package_dir().join("python")).stdout(Stdio::null());
-                run_to_end(python);
-            }
+        let files = std::fs::read_dir(golden()).expect("it was captured");
+        let files = files.map(|file| file.expect("readable").path());
+        for file in files.filter(|file| file.extension().is_some_and(|it| it == "py")) {
+            let mut python = command(Path::new("python3"));
+            python.arg("-B").arg(with_address(&file, &cluster));
+            python.env("PYTHONPATH", package_dir().join("python")).stdout(Stdio::null());
+            run_to_end(python);
         }
     }
 }

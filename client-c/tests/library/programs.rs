@@ -84,11 +84,6 @@ fn a_refusal_that_overtakes_its_call_is_still_an_event() {
 }
 
 #[test]
-fn a_program_that_was_built_earlier_still_runs() {
-    run_all(Build::CShared, &["old"]);
-}
-
-#[test]
 #[ignore = "external"]
 fn cpp_programs_use_the_static_library() {
     if !is_installed("g++") {

@@ -6,10 +6,9 @@ Run it once for each release, and save the output as `golden/RELEASE/api.rs`:
         RUSTC_BOOTSTRAP=1 cargo doc --no-deps --lib -p leasehold -p leasehold-protocol
     python3 client-rs/tests/compat/freeze_api.py target/doc
 
-Each line uses one path, function, constant, field, variant or trait implementation that no earlier
-`api.rs` has. Types of
-`leasehold-protocol` are included as far as `leasehold` exposes them. rustdoc's JSON is unstable, so
-a newer compiler may need changes here.
+Each line uses one path, function, constant, field, variant or trait implementation. Hidden and
+deprecated items are left out. Types of `leasehold-protocol` are included as far as `leasehold`
+exposes them. rustdoc's JSON is unstable, so a newer compiler may need changes here.
 """
 
 import json
@@ -44,6 +43,10 @@ class Crate:
         self.items = {int(key): item for key, item in data["index"].items()}
         self.paths = {int(key): "::".join(item["path"]) for key, item in data["paths"].items()}
         self.root = self.items[data["root"]]
+
+    def mentions_deprecated(self, types):
+        keys = map(int, re.findall(r'"id": (\d+)', json.dumps(types)))
+        return any(self.items[key]["deprecation"] for key in keys if key in self.items)
 
 
 class Api:
@@ -134,6 +137,7 @@ class Api:
 
     def add_impl(self, impl, path):
         members = [self.crate.items[key] for key in impl["items"] if key in self.crate.items]
+        members = [member for member in members if not member["deprecation"]]
         if impl["trait"] is None:
             for member in members:
                 name = f"{path}::{member['name']}"
@@ -144,6 +148,8 @@ class Api:
             return
         trait = self.crate.paths[impl["trait"]["id"]].split("::")[-1]
         if trait not in TRAITS or impl["blanket_impl"] or impl["is_negative"]:
+            return
+        if self.crate.mentions_deprecated([impl["trait"], impl["for"]]):
             return
         types = [
             f"{member['name']} = {self.type(member['inner']['assoc_type']['type'])}"
@@ -222,8 +228,7 @@ class Api:
     def path(self, path, constraints=()):
         definition = self.crate.paths[path["id"]]
         if definition in self.definitions:
-            # The crate's root has a hidden re-export of this private module.
-            name = self.expose(definition, definition.replace("::deprecated::", "::"))
+            name = self.expose(definition, definition)
         elif definition.endswith("::io::error::Result"):
             name = "std::io::Result"
         elif definition.startswith(("core::", "alloc::", "std::", "futures_core::stream")):
@@ -245,13 +250,5 @@ class Api:
         return f"{name}<{', '.join(arguments)}>" if arguments else name
 
 
-def unnumbered(line):
-    """Removes the number that makes a function's name unique."""
-    return re.sub(r"(fn \w+)_\d+", r"\1", line, count=1)
-
-
 if __name__ == "__main__":
-    header, *lines = Api(Path(sys.argv[1])).lines
-    files = Path(__file__).parent.glob("golden/*/api.rs")
-    frozen = {unnumbered(line) for file in files for line in file.read_text().splitlines()}
-    print(header, *(line for line in lines if unnumbered(line) not in frozen), sep="\n")
+    print(*Api(Path(sys.argv[1])).lines, sep="\n")

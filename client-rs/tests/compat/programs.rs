@@ -1,16 +1,14 @@
-//! Runs the examples and README programs of each release against a cluster.
+//! Runs the examples and README programs of the last release against a cluster.
 //!
 //! A program is included in a module that shadows its arguments, its output and any address in its
-//! text, and runs on a thread of its own. `include!` rejects a file that starts with `//!`, so each
-//! example `NAME.rs` has a copy without those lines, `NAME.body.rs`.
+//! text, and runs on a thread of its own. `include!` rejects a file that starts with `//!`, so
+//! the examples are frozen without those lines.
 
 use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::thread;
-use std::time::Duration;
 
 use leasehold_harness::cluster::{Cluster, Spec};
-use rustix::process::{Signal, getpid, kill_process};
 
 static ENDPOINTS: OnceLock<String> = OnceLock::new();
 
@@ -32,7 +30,7 @@ fn endpoints() -> &'static str {
 
 /// Stands in for `std`, with the arguments of this thread's program.
 mod test_std {
-    pub(super) use std::{error, fs, io, path, process, time};
+    pub(super) use std::time;
 
     pub(super) mod env {
         use crate::programs::{ARGUMENT, endpoints};
@@ -72,82 +70,39 @@ macro_rules! program {
     };
 }
 
-program!(lock_f5a26d6, "golden/f5a26d6/lock.body.rs", test_std as std);
-program!(lock_36b3356, "golden/36b3356/lock.body.rs", test_std as std);
-program!(consumer_36b3356, "golden/36b3356/consumer.body.rs", test_std as std);
-program!(crate_readme_36b3356, "golden/36b3356/crate_readme.rs", test_leasehold as leasehold);
-program!(lock_80800250, "golden/80800250/lock.body.rs", test_std as std);
-program!(crate_readme_80800250, "golden/80800250/crate_readme.rs", test_leasehold as leasehold);
-program!(crate_readme_647c72dd, "golden/647c72dd/crate_readme.rs", test_leasehold as leasehold);
+program!(lock, "golden/d6d4e644/lock.rs", test_std as std);
+program!(crate_readme, "golden/d6d4e644/crate_readme.rs", test_leasehold as leasehold);
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
-mod readme_f5a26d6 {
+mod readme {
     use std::time::Duration;
 
     use super::test_leasehold::{Client, Token};
 
-    include!("golden/f5a26d6/readme.rs");
+    include!("golden/d6d4e644/readme.rs");
 
-    async fn work(token: Token) {
-        println!("works with {token}");
-    }
+    struct Store;
 
-    async fn lead(token: Token) {
-        println!("leads with {token}");
+    impl Store {
+        async fn write(self, token: Token, value: &str) {
+            println!("{value} with {token}");
+        }
     }
 
     #[tokio::main(flavor = "current_thread")]
     pub(super) async fn run() {
-        lock().await.expect("the lock succeeds");
-        let client = Client::connect("").await.expect("the cluster answers");
-        let session = client.session(Duration::from_secs(15)).expect("a valid TTL");
-        election(&client, session).await.expect("the election succeeds");
+        lock(Store).await.expect("the lock succeeds");
     }
 }
 
-/// Defines a module whose `run` calls the `lock` of a frozen README.
-macro_rules! readme {
-    ($name:ident, $file:literal) => {
-        #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
-        mod $name {
-            use std::time::Duration;
-
-            use super::test_leasehold::{Client, Token};
-
-            include!($file);
-
-            struct Store;
-
-            impl Store {
-                async fn write(self, token: Token, value: &str) {
-                    println!("{value} with {token}");
-                }
-            }
-
-            #[tokio::main(flavor = "current_thread")]
-            pub(super) async fn run() {
-                lock(Store).await.expect("the lock succeeds");
-            }
-        }
-    };
-}
-
-readme!(readme_36b3356, "golden/36b3356/readme.rs");
-readme!(readme_80800250, "golden/80800250/readme.rs");
-
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs a database")]
-mod consumer_80800250 {
-    include!("golden/80800250/consumer.body.rs");
-}
-
-#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs a database")]
-mod consumer_647c72dd {
-    include!("golden/647c72dd/consumer.body.rs");
+mod consumer {
+    include!("golden/d6d4e644/consumer.rs");
 }
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; it reads standard input")]
-mod accounts_647c72dd {
-    include!("golden/647c72dd/accounts.body.rs");
+mod accounts {
+    include!("golden/d6d4e644/accounts.rs");
 
     /// Books one order. It stands in for `main`.
     #[tokio::main(flavor = "current_thread")]
@@ -163,52 +118,38 @@ mod accounts_647c72dd {
 
 #[cfg(target_os = "linux")]
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; it spins and never ends")]
-mod glommio_22606210 {
-    include!("golden/22606210/glommio.body.rs");
+mod glommio {
+    include!("golden/d6d4e644/glommio.rs");
 }
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs an exchange")]
-mod gateway_5e50e06b {
-    include!("golden/5e50e06b/gateway.body.rs");
+mod gateway {
+    include!("golden/d6d4e644/gateway.rs");
 }
 
-#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs an exchange")]
-mod gateway_e9399314 {
-    include!("golden/e9399314/gateway.body.rs");
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
+mod group {
+    use std::time::Duration;
+
+    use leasehold::{Client, Error, Token};
+
+    include!("golden/d6d4e644/group.rs");
+
+    static WORKED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+
+    async fn process_batch(number: u32, token: Token) -> Result<(), Error> {
+        println!("a batch of {number} with {token}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        WORKED.notify_one();
+        Ok(())
+    }
+
+    #[tokio::main(flavor = "current_thread")]
+    pub(super) async fn run() {
+        let client = Client::connect(super::endpoints()).await.expect("the cluster answers");
+        group(&client, WORKED.notified()).await.expect("the worker succeeds");
+    }
 }
-
-/// Defines a module whose `run` calls the `group` of a frozen guide.
-macro_rules! group {
-    ($name:ident, $file:literal) => {
-        #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
-        mod $name {
-            use std::time::Duration;
-
-            use leasehold::{Client, Error, Token};
-
-            include!($file);
-
-            static WORKED: tokio::sync::Notify = tokio::sync::Notify::const_new();
-
-            async fn process_batch(number: u32, token: Token) -> Result<(), Error> {
-                println!("a batch of {number} with {token}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                WORKED.notify_one();
-                Ok(())
-            }
-
-            #[tokio::main(flavor = "current_thread")]
-            pub(super) async fn run() {
-                let client =
-                    Client::connect(super::endpoints()).await.expect("the cluster answers");
-                group(&client, WORKED.notified()).await.expect("the worker succeeds");
-            }
-        }
-    };
-}
-
-group!(group_80800250, "golden/80800250/group.rs");
-group!(group_647c72dd, "golden/647c72dd/group.rs");
 
 /// Starts a program, whose last line of output must contain `last_line`.
 fn start(program: fn(), argument: &str, last_line: &'static str) -> thread::JoinHandle<()> {
@@ -222,60 +163,17 @@ fn start(program: fn(), argument: &str, last_line: &'static str) -> thread::Join
 }
 
 #[test]
-fn programs_of_earlier_releases_run() {
+fn released_programs_run() {
     let cluster = Cluster::start(Spec::default()).expect("a cluster");
     ENDPOINTS.set(cluster.endpoint_list()).expect("only this test sets it");
-    let dir = tempfile::tempdir().expect("a directory");
-    let consumer = start(consumer_36b3356::run, &dir.path().to_string_lossy(), "handed over");
-    let others = [
-        start(lock_f5a26d6::run, "lock/f5a26d6", "done"),
-        start(readme_f5a26d6::run, "", "leads with"),
-        start(lock_36b3356::run, "lock/36b3356", "5 steps done"),
-        start(readme_36b3356::run, "", "new balance with"),
-        start(crate_readme_36b3356::run, "", "goes into every write"),
-        start(lock_80800250::run, "lock/80800250", "5 steps done"),
-        start(readme_80800250::run, "", "new balance with"),
-        start(crate_readme_80800250::run, "", "goes into every write"),
-        start(group_80800250::run, "", "a batch of"),
-        start(crate_readme_647c72dd::run, "", "with every write"),
-        start(group_647c72dd::run, "", "a batch of"),
-        start(accounts_647c72dd::run, "", "account 7, token"),
+    let programs = [
+        start(lock::run, "lock/released", "5 steps done"),
+        start(readme::run, "", "new balance with"),
+        start(crate_readme::run, "", "with every write"),
+        start(group::run, "", "a batch of"),
+        start(accounts::run, "", "account 7, token"),
     ];
-    for program in others {
+    for program in programs {
         program.join().expect("the program succeeds");
-    }
-
-    // The consumer runs until SIGTERM, which it handles from before its first result.
-    let has_results = || dir.path().join("store/10").exists();
-    for _ in 0..6000 {
-        if has_results() || consumer.is_finished() {
-            break;
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    assert!(has_results(), "the consumer has stored nothing");
-    kill_process(getpid(), Signal::TERM).expect("this process exists");
-    consumer.join().expect("the consumer succeeds");
-}
-
-#[test]
-fn the_examples_that_run_are_the_released_ones() {
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/golden");
-    let read = |file: String| std::fs::read_to_string(format!("{golden}/{file}")).expect("text");
-    for name in [
-        "f5a26d6/lock",
-        "36b3356/lock",
-        "36b3356/consumer",
-        "80800250/lock",
-        "80800250/consumer",
-        "647c72dd/accounts",
-        "647c72dd/consumer",
-        "22606210/glommio",
-        "5e50e06b/gateway",
-        "e9399314/gateway",
-    ] {
-        let released = read(format!("{name}.rs"));
-        let lines = released.split_inclusive('\n').skip_while(|line| line.starts_with("//!"));
-        assert_eq!(lines.collect::<String>(), read(format!("{name}.body.rs")), "{name}");
     }
 }

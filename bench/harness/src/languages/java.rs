@@ -17,15 +17,10 @@ pub const RELEASE: u32 = 17;
 
 /// Returns whether Maven and a recent JDK are installed. If not, reports the calling test as skipped.
 pub fn installed() -> bool {
-    installed_from(RELEASE)
-}
-
-/// Like [`installed`], for programs that need a later release.
-pub fn installed_from(release: u32) -> bool {
     let version = tool("javac").arg("--version").output().ok().and_then(|it| release_of(&it));
-    let is_recent = version >= Some(release);
+    let is_recent = version >= Some(RELEASE);
     if !is_recent {
-        skip::missing(&format!("JDK {release} or later"));
+        skip::missing(&format!("JDK {RELEASE} or later"));
     }
     is_recent && skip::installed(&["mvn"])
 }

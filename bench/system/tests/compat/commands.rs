@@ -138,5 +138,5 @@ fn a_measurement_is_reported_as_before() {
     let cluster = start_cluster(1);
     let mut listing = Listing::default();
     add_commands(&mut listing, &cluster, &["bench --rate 20 --duration 1s"]);
-    listing.check_since("a0df6476", "bench");
+    listing.check("bench");
 }

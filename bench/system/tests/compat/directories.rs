@@ -16,7 +16,6 @@ use leasehold_harness::ports;
 use leasehold_harness::process::{beside_others, binary};
 use tempfile::TempDir;
 
-use crate::listing::RELEASES;
 use crate::run::{Output, Running, program, run, succeed};
 
 /// The tenants whose earlier credentials the release has withdrawn, and a part of the refusal.
@@ -36,12 +35,10 @@ struct Site {
 }
 
 impl Site {
-    /// Unpacks the directory of this name from each release in which it has changed.
+    /// Unpacks the directory of this name from each release that has it.
     fn all(name: &str) -> Vec<Self> {
-        let has_it =
-            |release: &&&str| crate::golden().join(release).join("init").join(name).exists();
-        let sites: Vec<_> =
-            RELEASES.iter().filter(has_it).map(|it| Self::unpack(it, name)).collect();
+        let releases = crate::releases_with(&format!("init/{name}"));
+        let sites: Vec<_> = releases.iter().map(|release| Self::unpack(release, name)).collect();
         assert!(!sites.is_empty(), "no release has {name}");
         sites
     }
@@ -184,5 +181,19 @@ fn nodes_change_and_their_ids_are_not_reused() {
             assert_eq!(site.read(&format!("nodes/{host}/crl.pem")), site.read("ca/crl.pem"));
             succeed(site.on_host(host, "check-config"));
         }
+    }
+}
+
+#[test]
+fn a_configuration_that_all_nodes_share_is_valid() {
+    for site in Site::all("shared").into_iter().chain(Site::all("kubernetes")) {
+        let config = site.read("nodes/all/config.toml").replace("/etc/leasehold", "nodes/all");
+        fs::write(site.path("installed.toml"), config).expect("writable");
+        let alone = format!("--node-id 1 --peers 1={}", site.addresses[1]);
+        let [client, peer, _] = &site.addresses;
+        let own = format!("--data-dir data --client-listen {client} --peer-listen {peer}");
+        site.change(&format!(
+            "check-config --config installed.toml {alone} {own} --admin-listen off"
+        ));
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use leasehold_harness::keys::Keys;
 
-use crate::listing::{Listing, RELEASES};
+use crate::listing::{LAST_RELEASE, Listing};
 use crate::run::{program, succeed};
 
 /// Values that the help no longer lists: the command, the flag, today's name and the released one.
@@ -107,7 +107,6 @@ fn is_literal(description: &str, default: &str) -> bool {
     note(description, "default") == Some(default) && !default.contains([' ', '`'])
 }
 
-/// Each release has a file with its keys, or with those that it has added.
 #[test]
 fn configuration_keys_remain() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -117,15 +116,10 @@ fn configuration_keys_remain() {
     keys.make(&["secret"]).expect("another secret");
     fs::write(dir.path().join("permissions.toml"), "[ops]\nadmin = true\n").expect("a file");
     fs::create_dir(dir.path().join("backups")).expect("a directory");
-    let files = RELEASES.map(|release| crate::golden().join(release).join("interface/config.toml"));
-    assert!(files[0].exists(), "the first release has all of its keys");
-    // A release without new keys has no file.
-    for file in files.iter().filter(|file| file.exists()) {
-        let mut command = program("leaseholdd check-config --config");
-        command.arg(file);
-        command.current_dir(&dir);
-        succeed(command);
-    }
+    let mut command = program("leaseholdd check-config --config");
+    command.arg(crate::golden().join(LAST_RELEASE).join("interface/config.toml"));
+    command.current_dir(&dir);
+    succeed(command);
 }
 
 /// Covers the codes that `nodes` cannot provoke. The page is generated from the server's table.

@@ -27,7 +27,6 @@ use crate::listing::Listing;
 use crate::rejoin::{frames, hex, recordings};
 use crate::run::spec;
 
-const RELEASE: &str = "a0df6476";
 const LANE: u8 = 4;
 const DISK: DiskId = DiskId([3; 16]);
 const RESTORED: Restored =
@@ -178,7 +177,7 @@ fn questions_and_statements_keep_their_bytes() {
     add(&mut listing, "statement: policy", &Statement::Policy(b"a policy".to_vec()));
     add_reports(&mut listing);
     add_findings(&mut listing);
-    listing.check_since(RELEASE, "inquiries");
+    listing.check("inquiries");
 }
 
 #[test]
@@ -226,7 +225,7 @@ fn files_for_the_next_start_keep_their_bytes() {
     for name in ["consent", "discarded", "heritage"] {
         listing.add(name, HEXLOWER.encode(&fs::read(dir.path().join(name)).expect(name)));
     }
-    listing.check_since(RELEASE, "start-files");
+    listing.check("start-files");
 }
 
 /// Release 0.8.0 leaves this empty file. A node that overlooked it would serve a replaced cluster.

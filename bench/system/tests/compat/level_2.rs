@@ -18,7 +18,6 @@ use crate::listing::Listing;
 use crate::rejoin::{frames, hex, recordings};
 use crate::run::{Running, run, spec, start_cluster};
 
-const RELEASE: &str = "a0df6476";
 const SWITCH_OVER: &str = "request-release job --reason deploy --to standby";
 
 fn roll_call(shard: ShardId, lease: LeaseId, number: Number) -> Vec<u8> {
@@ -51,7 +50,7 @@ fn batch_5_and_the_roll_call_keep_their_bytes() {
     listing.add("level 2", hex(&Level::V2));
     listing.add("flag of a minimum hold in a TTL", format!("{:#x}", OwnLease::MIN_HOLD));
     listing.add("roll call", HEXLOWER.encode(&roll_call(ShardId(3), LeaseId(8), Number(4))));
-    listing.check_since(RELEASE, "level-2-bodies");
+    listing.check("level-2-bodies");
 }
 
 /// Returns the key's first waiter, once it has one.
@@ -111,7 +110,7 @@ fn waiters_and_switch_overs_are_reported_as_before() {
     holder.send(json!({ "op": "acquire", "key": "deadlocked" }));
     await_waiter(&mut standby, "deadlocked");
     add_commands(&mut listing, &cluster, &["why deadlocked"]);
-    listing.check_since(RELEASE, "waiters");
+    listing.check("waiters");
 }
 
 #[test]
@@ -131,5 +130,5 @@ fn the_result_of_a_switch_over_is_reported_as_before() {
     let ignored = "request-release job --reason ignored --within 1s --wait";
     add_commands(&mut listing, &cluster, &[&fulfilled, ignored]);
     primary.finish();
-    listing.check_since("5e50e06b", "switch-overs");
+    listing.check("switch-overs");
 }

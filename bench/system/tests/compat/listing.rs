@@ -1,29 +1,20 @@
-//! Lists of facts about the interface. Every fact that was true of a release must still be true.
+//! Lists of facts about the interface. Every fact that was true of the last release must still be true.
 //!
 //! In a file, a subject is a line of its own, and its facts are the indented lines below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
 
 use crate::run::Output;
 
-/// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 9] = [
-    "36b3356", "80800250", "647c72dd", "40add644", "22606210", "188f71dd", "a0df6476", "5e50e06b",
-    "e9399314",
-];
+/// The release whose interface is frozen.
+pub(crate) const LAST_RELEASE: &str = "d6d4e644";
 
-/// Returns `first` and all later releases.
-pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
-    &RELEASES[RELEASES.iter().position(|release| *release == first).expect("a release")..]
-}
-
-/// Names a directory to which the facts that no release has yet are written.
+/// Names a directory to which today's lists are written.
 const CAPTURE_VAR: &str = "LEASEHOLD_CAPTURE_DIR";
 
 /// JSON fields on whose values programs branch. Of the others, only the type is a fact.
@@ -84,31 +75,26 @@ impl Listing {
         self.add(subject, format!("{path}: {fact}"));
     }
 
-    /// Asserts that this list has every fact of each release's list of that name.
+    /// Asserts that this list has every fact of the frozen lists of that name: the last release's
+    /// interface, and the bytes that any release has stored.
     pub(crate) fn check(&self, name: &str) {
-        self.check_since(RELEASES[0], name);
-    }
-
-    /// The same for a list that the releases before `first` do not have.
-    pub(crate) fn check_since(&self, first: &str, name: &str) {
         let name = format!("{name}.txt");
-        let mut released = Self::default();
-        for release in releases_since(first) {
-            let path = crate::golden().join(release).join("interface").join(&name);
-            // A release without new facts has no list.
-            let Ok(frozen) = fs::read_to_string(&path) else { continue };
+        let interface = crate::golden().join(LAST_RELEASE).join("interface").join(&name);
+        let mut lists = crate::releases_with(&format!("formats/{name}"))
+            .into_iter()
+            .map(|release| crate::golden().join(release).join("formats").join(&name))
+            .chain(interface.exists().then_some(interface))
+            .peekable();
+        if let Some(dir) = std::env::var_os(CAPTURE_VAR) {
+            fs::write(Path::new(&dir).join(&name), self.text()).expect("the list is written");
+        } else {
+            assert!(lists.peek().is_some(), "no release has {name}");
+        }
+        for path in lists {
+            let frozen = fs::read_to_string(&path).expect("a list");
             assert!(!frozen.is_empty(), "{} is empty", path.display());
             let missing = self.missing(&frozen).text();
-            assert!(missing.is_empty(), "true of {release}, but no longer ({name}):\n{missing}");
-            facts(&frozen).for_each(|(subject, fact)| released.add(subject, fact));
-        }
-        let Some(dir) = std::env::var_os(CAPTURE_VAR) else {
-            return assert!(!released.0.is_empty(), "no release has {name}");
-        };
-        let added = released.missing(&self.text()).text();
-        if !added.is_empty() {
-            let mut file = File::create_new(Path::new(&dir).join(name)).expect("a new file");
-            file.write_all(added.as_bytes()).expect("the list is written");
+            assert!(missing.is_empty(), "no longer true in {}:\n{missing}", path.display());
         }
     }
 

@@ -1,4 +1,4 @@
-//! Today's programs open what earlier releases stored, and still offer their interface. The files
+//! Today's programs open what any release stored, and offer the last release's interface. The files
 //! below `golden` were captured from those releases: see `bench/tests/compat/README.md`.
 
 mod commands;
@@ -23,4 +23,14 @@ use std::path::{Path, PathBuf};
 /// Returns the directory that has a subdirectory for each release.
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat/golden")
+}
+
+/// Returns the releases in whose directory this path exists.
+fn releases_with(path: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(golden()).expect("the releases were captured");
+    let names = entries.map(|entry| entry.expect("readable").file_name());
+    let mut releases: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
+    releases.retain(|release| golden().join(release).join(path).exists());
+    releases.sort();
+    releases
 }

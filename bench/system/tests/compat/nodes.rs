@@ -56,7 +56,7 @@ fn a_healthy_cluster_reports_its_links_and_lets_a_node_stop() {
     until("node 1 may stop", || answers(&cluster, 200));
     cluster.kill(3).expect("it ends");
     until("node 1 is needed", || answers(&cluster, 503));
-    listing.check_since("40add644", "links");
+    listing.check("links");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn metrics_and_refusals_of_tenants_remain() {
     let (_, page) = cluster.admin(1, "/metrics").expect("a page");
     let lines = page.split_inclusive('\n').filter(|line| line.contains("leasehold_tenant_"));
     add_metrics(&mut listing, &lines.collect::<String>());
-    listing.check_since("647c72dd", "tenants");
+    listing.check("tenants");
 }
 
 fn add_health(listing: &mut Listing, cluster: &Cluster, state: &str, exit_code: i32) {
@@ -198,5 +198,5 @@ fn the_doctor_reports_as_before() {
     doctor.current_dir(&dir);
     let mut listing = Listing::default();
     listing.add_output("doctor, with a file as its data directory", &run(doctor));
-    listing.check_since("80800250", "doctor");
+    listing.check("doctor");
 }

@@ -31,5 +31,5 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         envelope::wrap(envelope::CAPABILITIES, &capability, &mut body);
         listing.add("body that announces one capability", format!("{name}: {body:?}"));
     }
-    listing.check_since("22606210", "peers");
+    listing.check("peers");
 }

@@ -17,8 +17,6 @@ use crate::commands::leasehold;
 use crate::listing::Listing;
 use crate::run::{run, spec};
 
-const RELEASE: &str = "188f71dd";
-
 pub(crate) fn hex(body: &impl Body) -> String {
     HEXLOWER.encode(&codec::encode(body))
 }
@@ -29,7 +27,7 @@ fn batch_4_keeps_its_bytes() {
     let batch = Batch { wall_ms: 1_000, commands: vec![Command::Member(MemberCommand::Forget)] };
     listing.add("batch that forgets ids", HEXLOWER.encode(&batch.encode()));
     assert_eq!(Batch::decode(&batch.encode()), Ok(batch));
-    listing.check_since(RELEASE, "rejoin-bodies");
+    listing.check("rejoin-bodies");
 }
 
 #[test]
@@ -45,7 +43,7 @@ fn nodes_canvass_with_the_same_bytes() {
         run(leasehold(&cluster, "transfer-leader"));
         recordings(&cluster).any(|it| add_canvass(&mut listing, &it).is_some())
     });
-    listing.check_since(RELEASE, "rejoin-frames");
+    listing.check("rejoin-frames");
 }
 
 pub(crate) fn recordings(cluster: &Cluster) -> impl Iterator<Item = Recording> {

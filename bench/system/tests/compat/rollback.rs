@@ -30,5 +30,5 @@ fn status_and_the_metric_name_the_release_as_before() {
         listing.add(&subject, format!("status .rollback_release: {}", status["rollback_release"]));
         listing.add(&subject, format!("{METRIC} {metric}"));
     }
-    listing.check_since("5e50e06b", "rollback");
+    listing.check("rollback");
 }

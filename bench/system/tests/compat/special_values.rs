@@ -19,5 +19,5 @@ fn special_values_keep_their_meaning() {
     listing.add("health note of a cluster at level 1", Problem::OLD_RULES);
     listing.add("health note of a node that does not know the level", Problem::UNKNOWN_RULES);
     listing.add("capability that holds level 2 back", hex(&Capabilities::LEVEL_2_HELD_BACK));
-    listing.check_since("5e50e06b", "special-values");
+    listing.check("special-values");
 }

@@ -298,4 +298,5 @@ releases! {
     release_647c72dd = "647c72dd",
     release_40add644 = "40add644",
     release_a0df6476 = "a0df6476",
+    release_d6d4e644 = "d6d4e644",
 }

@@ -44,5 +44,5 @@ fn groups_guards_and_minimum_holds_end_as_before() {
     for line in output.stdout.lines().filter(|line| line.starts_with("sets ")) {
         listing.add(args, line);
     }
-    listing.check_since("80800250", "supervisors");
+    listing.check("supervisors");
 }

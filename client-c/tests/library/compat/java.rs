@@ -1,4 +1,4 @@
-//! The Java declarations and programs of a release, with today's jar.
+//! The Java declarations and programs of the last release, with today's jar.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,12 +9,9 @@ use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::languages::java;
 use leasehold_harness::process::{Process, beside_others, binary};
 
-use super::{frozen, golden, scratch};
+use super::{frozen, scratch};
 use crate::support::run_to_end;
 
-const RELEASES: [&str; 5] = ["647c72dd", "40add644", "22606210", "a0df6476", "5e50e06b"];
-/// What the programs were written for.
-const RELEASE_OF_JAVA: u32 = 22;
 /// The manual's programs, which end by themselves.
 const PROGRAMS: [&str; 5] = ["Nightly", "Scheduler", "Export", "JobTest", "Importer"];
 /// The examples, which run forever, and what they print when they work.
@@ -42,8 +39,7 @@ fn the_jar_has_every_released_declaration() {
     if !java::installed() {
         return;
     }
-    let read = |release| fs::read_to_string(golden(release).join("java-api.txt"));
-    let text = RELEASES.map(|release| read(release).expect("it was captured")).concat();
+    let text = fs::read_to_string(frozen("java-api.txt")).expect("it was captured");
     let released = declarations(&text);
     let classes: BTreeSet<_> = released.iter().map(|(class, _)| *class).collect();
     assert!(classes.contains("leasehold.Client"), "{classes:?}");
@@ -57,14 +53,14 @@ fn the_jar_has_every_released_declaration() {
 #[test]
 #[ignore = "external"]
 fn released_programs_run() {
-    if !java::installed_from(RELEASE_OF_JAVA) {
+    if !java::installed() {
         return;
     }
     // `java::build` would refuse a program that uses a deprecated name.
     let (mut javac, classes) = (java::tool("javac"), scratch("classes"));
     javac.args(["-J-XX:TieredStopAtLevel=1", "-cp"]).arg(java::jar()).arg("-d").arg(&classes);
     let names = PROGRAMS.into_iter().chain(EXAMPLES.map(|(name, _)| name));
-    javac.args(names.map(|name| frozen(RELEASES[2], &format!("{name}.java")))).succeeds();
+    javac.args(names.map(|name| frozen(&format!("{name}.java")))).succeeds();
 
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");

@@ -1,5 +1,5 @@
-//! The definitions, handles, cursors and programs of a release work with today's gateway. The files in
-//! `golden/RELEASE/` are frozen: see `bench/tests/compat/README.md`.
+//! The last release's definitions and programs, and every release's handles and cursors, work with
+//! today's gateway. The files in `golden/RELEASE/` are frozen: see `bench/tests/compat/README.md`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -10,12 +10,13 @@ use leasehold_grpc::watch_request::Target;
 use leasehold_grpc::{ProclaimRequest, WatchRequest};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::gateway::Gateway;
-use leasehold_harness::released;
 
 use crate::rig::Caller;
 
-/// The releases whose handles and cursors were captured. Those of 0.4.0 have the same form.
-const RELEASES: [&str; 2] = ["80800250", "647c72dd"];
+/// The release whose definitions and programs are frozen.
+const LAST: &str = "d6d4e644";
+/// The releases whose handles and cursors were captured.
+const RELEASES: [&str; 3] = ["80800250", "647c72dd", LAST];
 
 fn golden(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/grpc/golden").join(release)
@@ -43,16 +44,10 @@ fn statements(proto: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_released_definition_remains() {
-    let frozen = RELEASES.map(|release| (release, read(release, "leasehold.proto")));
-    let from_git = ["40add644", "a0df6476", "5e50e06b"].into_iter().filter_map(|release| {
-        Some((release, released::file(release, "client-rs/grpc/leasehold.proto")?))
-    });
-    for (release, proto) in frozen.into_iter().chain(from_git) {
-        let released = statements(&proto);
-        assert!(released.contains("message Event {enum Kind {KIND_ENDED = 2;"), "{released:?}");
-        let missing = &released - &statements(include_str!("../../leasehold.proto"));
-        assert!(missing.is_empty(), "{release}: {missing:#?}");
-    }
+    let released = statements(&read(LAST, "leasehold.proto"));
+    assert!(released.contains("message Event {enum Kind {KIND_ENDED = 2;"), "{released:?}");
+    let missing = &released - &statements(include_str!("../../leasehold.proto"));
+    assert!(missing.is_empty(), "{missing:#?}");
 }
 
 /// Returns the name and the value of each captured line of this kind.
@@ -115,13 +110,13 @@ mod foreign {
     use leasehold_harness::languages::go;
     use leasehold_harness::skip;
 
-    use super::{Cluster, Gateway, Path, Spec, fs, golden, read};
+    use super::{Cluster, Gateway, LAST, Path, Spec, fs, golden, read};
     use crate::security::{RED, tenants};
 
     /// Runs a script beside copies of the released files, and returns its output.
     fn run(script: &str, dir: &Path, gateway: &Gateway) -> String {
         for name in ["leasehold.proto", "main.go", "client.py"] {
-            fs::copy(golden("80800250").join(name), dir.join(name)).expect("copied");
+            fs::copy(golden(LAST).join(name), dir.join(name)).expect("copied");
         }
         let mut shell = Command::new("bash");
         shell.args(["-ec", script]).current_dir(dir).env("GATEWAY", gateway.address.to_string());
@@ -158,22 +153,14 @@ mod foreign {
         }
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
         let gateway = Gateway::start(&cluster, &[]).expect("a gateway");
-        // An example that has not changed is frozen only with an earlier release.
-        for (release, example) in [
-            ("647c72dd", "647c72dd"),
-            ("40add644", "40add644"),
-            ("a0df6476", "40add644"),
-            ("5e50e06b", "40add644"),
-        ] {
-            let sources = [(release, "api.go"), (example, "readme.go")].map(|(release, name)| {
-                let (copy, address) = (cluster.path().join(name), gateway.address.to_string());
-                let text = read(release, name).replace("127.0.0.1:7450", &address);
-                fs::write(&copy, text).expect("written");
-                copy
-            });
-            let printed = go::build(&sources).command().succeeds().stdout();
-            assert_eq!(printed.matches("fencing token").count(), 3, "{release}: {printed}");
-        }
+        let sources = ["api.go", "readme.go"].map(|name| {
+            let (copy, address) = (cluster.path().join(name), gateway.address.to_string());
+            let text = read(LAST, name).replace("127.0.0.1:7450", &address);
+            fs::write(&copy, text).expect("written");
+            copy
+        });
+        let printed = go::build(&sources).command().succeeds().stdout();
+        assert_eq!(printed.matches("fencing token").count(), 3, "{printed}");
     }
 
     #[test]

@@ -58,14 +58,21 @@ fn an_expired_file_gives_a_quarantine_that_an_operator_can_end() {
         site.assert_admitted("clients", &["app"]);
     }
     listing.add_output("lock, in a quarantine", &waiter.finish());
-    listing.check_since(RELEASE, "first-start");
+    listing.check("first-start");
 }
 
 /// The valid file beside the data directory must not end the wait.
 #[test]
 fn a_stored_quarantine_goes_on_until_an_operator_ends_it() {
     let _slot = beside_others();
-    let (site, frozen) = (unpack(), crate::golden().join(RELEASE).join("waiting"));
+    for release in &crate::releases_with("waiting") {
+        end_stored_quarantine(release);
+    }
+}
+
+fn end_stored_quarantine(release: &str) {
+    let site = Site::unpack(release, "first-start");
+    let frozen = crate::golden().join(release).join("waiting");
     let files = fs::read_to_string(frozen.join("files.json")).expect("the release was captured");
     let files = serde_json::from_str(&files).expect("the files' lengths");
     crate::stored::unpack(&files, &frozen, &site.path("")).expect("a copy");

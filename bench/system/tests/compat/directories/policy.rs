@@ -9,10 +9,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::Site;
-use crate::listing::Listing;
+use crate::listing::{LAST_RELEASE, Listing};
 use crate::run::{Running, succeed};
 
-const RELEASE: &str = "40add644";
 /// The files from before the first edition. With them, only the policy can refuse a credential.
 pub(super) const FIRST_FILES: &str =
     "--permissions earlier/permissions.toml --tls-crl earlier/crl.pem";
@@ -27,20 +26,22 @@ struct Capture {
     files: BTreeMap<PathBuf, u64>,
 }
 
-fn frozen() -> PathBuf {
-    crate::golden().join(RELEASE).join("policy")
+fn frozen(release: &str) -> PathBuf {
+    crate::golden().join(release).join("policy")
 }
 
-fn capture() -> Capture {
-    let text = fs::read_to_string(frozen().join("state.json")).expect("the release was captured");
+fn capture(release: &str) -> Capture {
+    let text =
+        fs::read_to_string(frozen(release).join("state.json")).expect("the release was captured");
     serde_json::from_str(&text).expect("a capture")
 }
 
 /// Returns the release's directory of `init`, with its data directory unless `is_wiped`.
-fn unpack(is_wiped: bool) -> Site {
-    let site = Site::unpack(RELEASE, "policy");
+fn unpack(release: &str, is_wiped: bool) -> Site {
+    let site = Site::unpack(release, "policy");
     if !is_wiped {
-        crate::stored::unpack(&capture().files, &frozen(), &site.path("")).expect("a copy");
+        crate::stored::unpack(&capture(release).files, &frozen(release), &site.path(""))
+            .expect("a copy");
         fs::rename(site.path("node1"), site.path("data")).expect("it was captured");
     }
     site
@@ -53,8 +54,8 @@ pub(super) fn operate(site: &Site, args: &str) -> String {
 }
 
 /// Starts the node, which must enforce the captured edition.
-fn start(site: &Site) -> Running {
-    let (node, capture) = (site.start_with(FIRST_FILES), capture());
+fn start(release: &str, site: &Site) -> Running {
+    let (node, capture) = (site.start_with(FIRST_FILES), capture(release));
     let shown: Value = serde_json::from_str(&operate(site, "--json policy show")).expect("JSON");
     assert_eq!(shown["edition"], capture.edition, "{shown}");
     assert_eq!(operate(site, "policy show --permissions"), capture.permissions);
@@ -66,8 +67,14 @@ fn start(site: &Site) -> Running {
 #[test]
 fn the_policy_is_enforced_and_its_directory_changes_it_further() {
     let _slot = beside_others();
-    let site = unpack(false);
-    let _node = start(&site);
+    for release in &crate::releases_with("policy") {
+        enforce_and_change(release);
+    }
+}
+
+fn enforce_and_change(release: &str) {
+    let site = unpack(release, false);
+    let _node = start(release, &site);
     assert_ne!(site.client("clients/unapplied", "lock unapplied/a -- true").code, 0);
     // Another change neither applies the saved one nor loses it.
     assert!(site.change("tenant add later").contains("edition 6 "));
@@ -85,17 +92,19 @@ fn the_policy_is_enforced_and_its_directory_changes_it_further() {
 #[test]
 fn the_backup_restores_the_policy() {
     let _slot = beside_others();
-    let site = unpack(true);
-    let mut restore = site.on_host("127.0.0.1", "restore --old-cluster-silent-for=1h");
-    restore.arg("--from").arg(frozen().join("backup"));
-    succeed(restore);
-    start(&site);
+    for release in &crate::releases_with("policy") {
+        let site = unpack(release, true);
+        let mut restore = site.on_host("127.0.0.1", "restore --old-cluster-silent-for=1h");
+        restore.arg("--from").arg(frozen(release).join("backup"));
+        succeed(restore);
+        start(release, &site);
+    }
 }
 
 #[test]
 fn the_commands_for_access_answer_as_before() {
     let _slot = beside_others();
-    let site = unpack(false);
+    let site = unpack(LAST_RELEASE, false);
     let _node = site.start_with(FIRST_FILES);
     let apply = "policy apply --permissions ../../nodes/127.0.0.1/permissions.toml";
     let lines = [
@@ -110,5 +119,5 @@ fn the_commands_for_access_answer_as_before() {
     for args in lines {
         listing.add_output(args, &site.client("clients/ops", &format!("--json {args}")));
     }
-    listing.check_since(RELEASE, "access");
+    listing.check("access");
 }

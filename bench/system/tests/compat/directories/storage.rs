@@ -15,7 +15,6 @@ use super::policy::{FIRST_FILES, operate};
 use super::{Site, until};
 use crate::run::Running;
 
-const RELEASES: [&str; 2] = ["188f71dd", "a0df6476"];
 const NODES: [u64; 3] = [1, 2, 3];
 
 /// The contents of `state.json`.
@@ -76,7 +75,7 @@ fn start(site: &Site, capture: &Capture, nodes: &[u64]) -> Vec<Running> {
 #[test]
 fn a_rejoined_node_keeps_its_id_and_the_directory_changes_the_policy() {
     let _slot = beside_others();
-    for release in RELEASES {
+    for release in &crate::releases_with("rejoined") {
         let (site, capture) = unpack(release);
         let _nodes = start(&site, &capture, &NODES);
         until("node 1003 answers", || {
@@ -97,12 +96,14 @@ fn empty_nodes_take_the_tokens_the_policy_and_the_ttl_from_keep_dir() {
 #[test]
 fn an_empty_majority_takes_the_same_and_its_ancestors_from_heritage() {
     let _slot = beside_others();
-    let (site, capture) = unpack("a0df6476");
-    for node in NODES {
-        // It repeats a part of `heritage` for 0.6.0, and would hide a failure to read that.
-        fs::remove_file(site.path(&format!("node{node}/kept"))).expect("it was captured");
+    for release in ["a0df6476", "d6d4e644"] {
+        let (site, capture) = unpack(release);
+        for node in NODES {
+            // It repeats a part of `heritage` for 0.6.0, and would hide a failure to read that.
+            fs::remove_file(site.path(&format!("node{node}/kept"))).expect("it was captured");
+        }
+        found_next_cluster(&site, &capture, &[1, 2]);
     }
-    found_next_cluster(&site, &capture, &[1, 2]);
 }
 
 fn found_next_cluster(site: &Site, capture: &Capture, founders: &[u64]) {

@@ -19,20 +19,14 @@ import leasehold.spring.LeaseholdLockRegistry;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import org.junit.jupiter.api.Test;
 
-/** What applications rely on since 0.4.0. The files in {@code golden} are frozen. */
+/** What applications of the last release rely on. The files in {@code golden} are frozen. */
 class ReleasedTest extends Fixture {
-    private static final List<String> RELEASES = List.of("40add644", "22606210");
     /** A class in the output of javap: its name, and its members. */
     private static final Pattern CLASS = Pattern.compile("(?:class|interface) (\\S+)[^}]*");
 
     @Test
     void everyDeclarationRemains() throws IOException {
-        for (var release : RELEASES) {
-            assertDeclared(Files.readString(Path.of("golden", release, "java-api.txt")));
-        }
-    }
-
-    private static void assertDeclared(String declarations) {
+        var declarations = Files.readString(Path.of("golden", "d6d4e644", "java-api.txt"));
         var classes = CLASS.matcher(declarations).results().toList();
         assertFalse(classes.isEmpty());
         for (var released : classes) {

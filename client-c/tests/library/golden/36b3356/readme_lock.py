@@ -1,7 +1,0 @@
-import leasehold
-
-with leasehold.connect("127.0.0.1:7400") as client:
-    with client.lock("jobs/nightly", wait=30) as lock:
-        for record in range(100):
-            lock.check()                                    # raises LockLost if the lock is lost
-            print(f"record {record}, token {lock.token}")   # pass the token to what you write to

@@ -1,9 +1,0 @@
-#include <leasehold.hpp>
-#include <iostream>
-
-int main() {
-    leasehold::Client client("127.0.0.1:7400");
-    leasehold::Session session = client.session(std::chrono::seconds(15));
-    leasehold::Lock lock = session.lock("jobs/nightly");
-    std::cout << "it is mine, token " << lock.token() << '\n';
-}

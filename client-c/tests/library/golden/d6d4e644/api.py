@@ -1,0 +1,135 @@
+"""Checks every public name of the package, with its parameters."""
+
+import inspect
+from typing import Callable
+
+import leasehold
+import leasehold.testing
+
+
+def takes(function: Callable[..., object], released: Callable[..., object]) -> None:
+    """Every call that `released` accepts means the same to `function`."""
+    now = inspect.signature(function).parameters
+    old = inspect.signature(released).parameters
+    for index, parameter in enumerate(old.values()):
+        found = now[parameter.name]
+        if parameter.kind == parameter.POSITIONAL_OR_KEYWORD:
+            assert (list(now).index(found.name), found.kind) == (index, parameter.kind), (function, found)
+        assert found.kind != found.POSITIONAL_ONLY, (function, found)
+        assert parameter.default in (parameter.empty, found.default), (function, found)
+    for added in (now[name] for name in now if name not in old):
+        variadic = added.kind in (added.VAR_POSITIONAL, added.VAR_KEYWORD)
+        assert variadic or added.default is not added.empty, (function, added)
+
+
+assert set(leasehold.__all__) >= set(['Change', 'Claim', 'Client', 'Closed', 'Error', 'Group', 'InvalidArgument', 'Key', 'Leader', 'Lock', 'LockLost', 'Partition', 'Position', 'ReleaseRequest', 'Stream', 'TimedOut', 'Unavailable', 'connect', 'connect_async'])
+assert leasehold.Change._fields == ('kind', 'key', 'token', 'value', 'label', 'shard', 'code', 'cursor')
+assert leasehold.Claim._fields == ('label', 'token', 'value', 'shared', 'permits', 'since', 'remaining')
+takes(leasehold.Client.__aenter__, lambda self: None)
+assert inspect.iscoroutinefunction(leasehold.Client.__aenter__)
+takes(leasehold.Client.__aexit__, lambda self, *_exception: None)
+assert inspect.iscoroutinefunction(leasehold.Client.__aexit__)
+takes(leasehold.Client.__enter__, lambda self: None)
+takes(leasehold.Client.__exit__, lambda self, kind, error, trace: None)
+takes(leasehold.Client.close, lambda self, timeout=5: None)
+takes(leasehold.Client.close_async, lambda self, timeout=5: None)
+assert inspect.iscoroutinefunction(leasehold.Client.close_async)
+takes(leasehold.Client.get, lambda self, key, *, stale=False: None)
+takes(leasehold.Client.get_async, lambda self, key, *, stale=False: None)
+assert inspect.iscoroutinefunction(leasehold.Client.get_async)
+takes(leasehold.Client.group, lambda self, name, partitions, *, grace=0, lock_delay=0, progress_timeout=0: None)
+takes(leasehold.Client.lead, lambda self, key, value, *, wait=None, patient=False, progress_timeout=0, on_risk=None, on_lost=None, on_release_request=None, on_wanted=None: None)
+takes(leasehold.Client.list, lambda self, prefix='', *, after='', limit=None, stale=False: None)
+takes(leasehold.Client.list_async, lambda self, prefix='', *, after='', limit=None, stale=False: None)
+assert inspect.iscoroutinefunction(leasehold.Client.list_async)
+takes(leasehold.Client.lock, lambda self, key, *, wait=None, patient=False, shared=False, value=b'', lock_delay=0, min_hold=0, progress_timeout=0, on_risk=None, on_lost=None, on_release_request=None, on_wanted=None: None)
+takes(leasehold.Client.observe, lambda self, key, *, unknown=None, timeout=None: None)
+takes(leasehold.Client.permits, lambda self, key, count=1, *, of, wait=None, patient=False, value=b'', lock_delay=0, progress_timeout=0, on_risk=None, on_lost=None, on_release_request=None, on_wanted=None: None)
+takes(leasehold.Client.request_release, lambda self, key, token, reason='', *, within=10: None)
+takes(leasehold.Client.request_release_async, lambda self, key, token, reason='', *, within=10: None)
+assert inspect.iscoroutinefunction(leasehold.Client.request_release_async)
+takes(leasehold.Client.watch, lambda self, prefix='', *, cursor=b'', timeout=None: None)
+assert issubclass(leasehold.Closed, leasehold.Error)
+assert issubclass(leasehold.Error, Exception)
+takes(leasehold.Closed.__init__, lambda self, text, code=0, applied=False, holder=None, retry_after=None: None)
+takes(leasehold.Error.__init__, lambda self, text, code=0, applied=False, holder=None, retry_after=None: None)
+takes(leasehold.InvalidArgument.__init__, lambda self, text, code=0, applied=False, holder=None, retry_after=None: None)
+takes(leasehold.LockLost.__init__, lambda self, text, code=0, applied=False, holder=None, retry_after=None: None)
+takes(leasehold.TimedOut.__init__, lambda self, text, code=0, applied=False, holder=None, retry_after=None: None)
+takes(leasehold.Unavailable.__init__, lambda self, text, code=0, applied=False, holder=None, retry_after=None: None)
+takes(leasehold.Group.leave, lambda self: None)
+takes(leasehold.Group.run, lambda self, work, *, on_error=None: None)
+takes(leasehold.Group.run_async, lambda self, work, *, on_error=None: None)
+assert inspect.iscoroutinefunction(leasehold.Group.run_async)
+assert issubclass(leasehold.InvalidArgument, leasehold.Error)
+assert issubclass(leasehold.InvalidArgument, ValueError)
+assert leasehold.Key._fields == ('key', 'holders', 'waiters', 'holders_total', 'waiters_total', 'limit', 'delays', 'age')
+assert leasehold.Leader._fields == ('value', 'token', 'label')
+takes(leasehold.Lock.__aenter__, lambda self: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.__aenter__)
+takes(leasehold.Lock.__aexit__, lambda self, kind, error, trace: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.__aexit__)
+takes(leasehold.Lock.__enter__, lambda self: None)
+takes(leasehold.Lock.__exit__, lambda self, kind, error, trace: None)
+takes(leasehold.Lock.abandon, lambda self: None)
+takes(leasehold.Lock.acquire, lambda self: None)
+takes(leasehold.Lock.acquire_async, lambda self: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.acquire_async)
+takes(leasehold.Lock.check, lambda self: None)
+takes(leasehold.Lock.position, lambda self: None)
+takes(leasehold.Lock.position_async, lambda self: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.position_async)
+takes(leasehold.Lock.progress, lambda self: None)
+takes(leasehold.Lock.release, lambda self: None)
+takes(leasehold.Lock.release_async, lambda self: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.release_async)
+assert isinstance(leasehold.Lock.remaining, property)
+takes(leasehold.Lock.set_value, lambda self, value: None)
+takes(leasehold.Lock.set_value_async, lambda self, value: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.set_value_async)
+takes(leasehold.Lock.slots, lambda self: None)
+takes(leasehold.Lock.slots_async, lambda self: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.slots_async)
+takes(leasehold.Lock.wait_wanted, lambda self, timeout=None: None)
+takes(leasehold.Lock.wait_wanted_async, lambda self, timeout=None: None)
+assert inspect.iscoroutinefunction(leasehold.Lock.wait_wanted_async)
+assert isinstance(leasehold.Lock.wanted, property)
+assert issubclass(leasehold.LockLost, leasehold.Error)
+takes(leasehold.Partition.abandon, lambda self: None)
+takes(leasehold.Partition.check, lambda self: None)
+takes(leasehold.Partition.progress, lambda self: None)
+assert isinstance(leasehold.Partition.remaining, property)
+assert isinstance(leasehold.Partition.stopping, property)
+takes(leasehold.Partition.wait, lambda self, timeout=None: None)
+takes(leasehold.Partition.wait_async, lambda self, timeout=None: None)
+assert inspect.iscoroutinefunction(leasehold.Partition.wait_async)
+assert leasehold.Position._fields == ('ahead', 'waiters')
+assert leasehold.ReleaseRequest._fields == ('who', 'why', 'within')
+takes(leasehold.Stream.__aiter__, lambda self: None)
+takes(leasehold.Stream.__iter__, lambda self: None)
+assert issubclass(leasehold.TimedOut, leasehold.Error)
+assert issubclass(leasehold.TimedOut, TimeoutError)
+assert issubclass(leasehold.Unavailable, leasehold.Error)
+assert issubclass(leasehold.Unavailable, ConnectionError)
+takes(leasehold.connect, lambda address=None, *, ttl=10, timeout=10, ca=None, cert=None, cert_key=None, access_token_file=None, cluster=None, label=None: None)
+takes(leasehold.connect_async, lambda address=None, **options: None)
+assert inspect.iscoroutinefunction(leasehold.connect_async)
+assert set(leasehold.testing.__all__) >= set(['TestNode'])
+takes(leasehold.testing.TestNode.__enter__, lambda self: None)
+takes(leasehold.testing.TestNode.__exit__, lambda self, *_: None)
+takes(leasehold.testing.TestNode.__init__, lambda self, *, shards=1: None)
+takes(leasehold.testing.TestNode.close, lambda self: None)
+takes(leasehold.testing.TestNode.connect, lambda self, ttl=2: None)
+takes(leasehold.testing.TestNode.lose, lambda self, key: None)
+takes(leasehold.testing.TestNode.pause, lambda self: None)
+takes(leasehold.testing.TestNode.resume, lambda self: None)
+assert leasehold.Stream[leasehold.Change]
+
+error = leasehold.Error("text", 1, None, 2, 3.0)
+assert (error.text, error.code, error.applied, error.holder, error.retry_after) == ("text", 1, None, 2, 3.0)
+with leasehold.connect("127.0.0.1:7400") as client, client.lock("api") as lock:
+    assert isinstance(client, leasehold.Client) and isinstance(lock, leasehold.Lock)
+    assert lock.token == lock.floor > 0
+# A TTL below a second is left for the cluster to judge.
+with leasehold.connect("127.0.0.1:7400", ttl=0.25):
+    pass
