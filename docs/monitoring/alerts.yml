@@ -38,7 +38,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} is in quarantine and grants no locks; if it replaces no earlier cluster, run `leasehold end-quarantine`"
+          summary: "{{ $labels.job }} is closed or in quarantine, and grants no locks; `leasehold status` names the next step"
 
       - alert: LeaseholdCutOff
         expr: min by (job, instance) (leasehold_shard_leader) == 0
