@@ -101,7 +101,11 @@ impl Site {
     }
 
     fn start_with(&self, flags: &str) -> Running {
+        let is_new = !self.path("data").exists();
         let node = Running::start(self.on_host("127.0.0.1", format!("start {flags}").trim_end()));
+        if is_new {
+            until("it is open", || self.client("clients/ops", "end-quarantine --yes").code == 0);
+        }
         until("the node serves", || self.client("clients/ops", "status --wait-healthy").code == 0);
         node
     }
