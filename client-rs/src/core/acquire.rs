@@ -571,7 +571,10 @@ impl Core {
             outcome,
             Ok(Outcome::Cancelled { .. } | Outcome::Refused { code: ErrorCode::CANCELLED, .. })
         );
-        if is_cancelled && op.cancel.is_none() && op.grant.is_none() {
+        // If this client has missed a node's cancel, its own floor makes the cluster forget the acquire.
+        let missed_cancel = op.queued_as == op.number
+            && matches!(outcome, Ok(Outcome::Refused { code: ErrorCode::NUMBER_BELOW_FLOOR, .. }));
+        if (is_cancelled || missed_cancel) && op.cancel.is_none() && op.grant.is_none() {
             return self.queue_again(id);
         }
         let refusal = match &outcome {
@@ -648,6 +651,10 @@ impl Core {
             Ok(Outcome::Refused { code: ErrorCode::NOT_QUEUED, .. }) => {
                 let text = "the hold had ended before it was confirmed";
                 refusal.unwrap_or_else(|| Failure::new(ErrorCode::LEASE_LOST, text))
+            }
+            // A node's cancel came before this client's own, which followed the refusal.
+            Ok(Outcome::Refused { code: code @ ErrorCode::NUMBER_BELOW_FLOOR, token, .. }) => {
+                refusal.unwrap_or_else(|| options.refusal(code, token))
             }
             Ok(Outcome::Refused { code, token, .. }) => options.refusal(code, token),
             Ok(_) => unexpected_reply(),

@@ -352,6 +352,15 @@ impl State {
         Some(reply)
     }
 
+    /// Iterates over the keys that a lease's acquire waits for.
+    pub fn awaited_keys(&self, lease: LeaseId, number: Number) -> impl Iterator<Item = &[u8]> {
+        let claims = self.leases.get(&lease).into_iter().flat_map(move |it| it.claims_of(number));
+        claims.filter_map(|(_, claim)| match claim {
+            Claim::Wait(key) => Some(&key[..]),
+            Claim::Hold(_) | Claim::Again(_) => None,
+        })
+    }
+
     /// Returns the present result of a live lease's acquire; `None` if the lease is dead.
     pub fn claim(&self, lease: LeaseId, number: Number) -> Option<ClaimReply> {
         let claims: Vec<&Claim> =

@@ -1,6 +1,9 @@
 //! Removes what a client that was shut out has left in the shard: its waits, and on an operator's
 //! request its sessions.
 //!
+//! The state names the identity of each wait, so the leader finds those whose right is gone. Only the node
+//! that registered a wait knows its credential, so that node finds those whose credential is revoked.
+//!
 //! Neither takes a key from a holder who may still use it. A wait is only cancelled, never released
 //! after its grant, and holds end as with `ForceRelease`.
 
@@ -24,7 +27,7 @@ use openraft::AsyncRuntime;
 use super::cleanup::{Cause, Demand, Source};
 use super::waits::Resent;
 use super::{Origin, Shard};
-use crate::access::Access;
+use crate::access::{Access, Permissions, Right};
 use crate::env::channels::oneshot;
 use crate::env::{Clock, Env, give_way};
 use crate::raft::Leadership;
@@ -46,17 +49,27 @@ const KEYS_PER_TURN: usize = 128;
 /// before its lease is expired, and its history names the operator.
 const NEVER_PROMOTED: Blocker = Blocker::Lease(LeaseId(0));
 
-/// After each change of access, has the waits cancelled that this node's clients have sent with a
-/// credential that is no longer valid. Also completes the log of `end-sessions`. Runs as one task per core.
+/// After each change of access, has the waits cancelled whose right or credential is no longer valid.
+/// Also completes the log of `end-sessions`. Runs as one task per core.
 pub async fn run_evictions<E: Env>(shards: Vec<Rc<Shard<E>>>) {
     let Some(access) = shards.first().map(|shard| shard.access.clone()) else { return };
     let mut handled = access.changes();
+    // For each shard, the leadership and the change of access for which the rights were last checked.
+    let mut checked = vec![None; shards.len()];
     loop {
         E::doze(LOOK_EVERY).await;
         for shard in &shards {
             shard.log_unnamed_forced();
         }
         let changes = access.changes();
+        for (shard, checked) in shards.iter().zip(&mut checked) {
+            // A new leader checks too, because the former one may not have finished.
+            let Some(leadership) = shard.leads() else { continue };
+            let due = Some((leadership, changes));
+            if *checked != due && shard.cancel_forbidden_waits(leadership).await.is_ok() {
+                *checked = due;
+            }
+        }
         if changes != handled {
             E::Rt::sleep(GRACE).await;
             let done = join_all(shards.iter().map(|shard| shard.evict_waits(&access))).await;
@@ -68,6 +81,35 @@ pub async fn run_evictions<E: Env>(shards: Vec<Rc<Shard<E>>>) {
 }
 
 impl<E: Env> Shard<E> {
+    /// Cancels the waits for keys that their identities may not lock. A client sends a cancelled acquire
+    /// again, which is then refused like any other.
+    pub(super) async fn cancel_forbidden_waits(
+        self: &Rc<Self>,
+        leadership: Leadership,
+    ) -> Result<(), ErrorCode> {
+        if !self.access.is_restricted() || self.state.borrow().waiters_len() == 0 {
+            return Ok(());
+        }
+        if self.access.edition() < self.state.borrow().policy().fence() {
+            // These permissions are outdated, and may lack a right that a waiter has.
+            return Err(ErrorCode::NOT_READY);
+        }
+        let permissions = self.access.permissions();
+        let mut cancels = Vec::new();
+        let waits = self.state.borrow().walk_waits();
+        for (index, wait) in waits.enumerate() {
+            if index % KEYS_PER_TURN == 0 {
+                give_way::<E>().await;
+            }
+            let Some((lease, number, _)) = wait else { continue };
+            let state = self.state.borrow();
+            if is_forbidden(&state, &permissions, lease, number) {
+                cancels.extend(cancel(&state, lease, number));
+            }
+        }
+        self.propose_chores(leadership, cancels).await
+    }
+
     /// Returns false if this must be tried again.
     async fn evict_waits(self: &Rc<Self>, access: &Access) -> bool {
         let is_revoked = |to: &ReplyTo| {
@@ -245,6 +287,16 @@ impl<E: Env> Shard<E> {
             Command::ForceRelease { key: held.key, token: held.token, who, why, now: end.now }
         }));
         commands.extend(end.now.then_some(Command::Expire { lease }));
+    }
+}
+
+/// Whether the identity in a lease's label lacks the right to a key that its acquire waits for.
+fn is_forbidden(state: &State, permissions: &Permissions, lease: LeaseId, number: Number) -> bool {
+    let label = state.lease(lease).map_or("", |lease| lease.label());
+    match permissions.owner(label) {
+        Some(owner) => state.awaited_keys(lease, number).any(|key| !owner.may(Right::Lock, key)),
+        // The identity was removed, unless the lease is from before the nodes had permissions.
+        None => label.contains('/'),
     }
 }
 

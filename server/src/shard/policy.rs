@@ -9,7 +9,9 @@
 use std::rc::Rc;
 
 use futures_util::future::join_all;
-use leasehold_protocol::access::{AccessAction, AccessReply, AccessRequest, InternalAction};
+use leasehold_protocol::access::{
+    AccessAction, AccessReply, AccessRequest, InternalAction, PolicyCommand,
+};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::outcome::Outcome;
@@ -75,10 +77,16 @@ impl<E: Env> Shard<E> {
                 self.drop_waits(leadership, &waits, via).await
             }
             AccessAction::Internal(InternalAction::Propose { command, .. }) => {
-                match self.propose_all(leadership, vec![Command::Policy(command)]).await?[..] {
-                    [Outcome::Refused { code, .. }] => Err(code),
-                    _ => Ok(AccessReply::Done),
+                let is_fence = matches!(command, PolicyCommand::Fence { .. });
+                let outcomes = self.propose_all(leadership, vec![Command::Policy(command)]).await?;
+                if let [Outcome::Refused { code, .. }] = outcomes[..] {
+                    return Err(code);
                 }
+                if is_fence {
+                    // An edition is not in force while a wait that it forbids can be granted.
+                    self.cancel_forbidden_waits(leadership).await?;
+                }
+                Ok(AccessReply::Done)
             }
             _ => Err(ErrorCode::UNKNOWN_KIND),
         }
