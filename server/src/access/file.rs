@@ -2,7 +2,7 @@
 //! and what is allowed. No message repeats the value of a token's key, because somebody may have
 //! written the token itself there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
@@ -25,6 +25,9 @@ const SINCE: &str = "certificates-since";
 /// Begins a line that continues with an identity and its `certificates-since`. Nodes before 0.3.0
 /// refuse that key, but take this line for a comment.
 pub const SINCE_LINE: &str = "#!certificates-since ";
+/// Begins a line that continues with the hash of an access token, which is refused whichever section
+/// lists it. The absence of a hash would not tell an older file from a newer one.
+pub const WITHDRAWN_LINE: &str = "#!withdrawn-token ";
 /// In a `SINCE_LINE`, begins the id of a node. No identity can have such a name.
 pub const NODE_PREFIX: &str = "node/";
 const ADMIN: &str = "admin";
@@ -42,9 +45,26 @@ pub struct Permissions {
     identities: BTreeMap<Box<str>, Arc<Identity>>,
     /// By the SHA-256 of the access token.
     tokens: BTreeMap<[u8; 32], Arc<Identity>>,
-    /// By a node's id, the time before which its certificates are refused.
-    nodes_since: BTreeMap<u64, i64>,
+    revoked: Revoked,
     digest: u64,
+}
+
+/// What a permissions file revokes. Two of these can be joined without knowing which is newer.
+#[derive(Clone, Debug, Default)]
+pub struct Revoked {
+    /// By the name of a present or former identity, or of a node, the time before which its
+    /// certificates are refused.
+    pub since: BTreeMap<String, i64>,
+    /// The hashes of withdrawn access tokens.
+    pub tokens: BTreeSet<[u8; 32]>,
+}
+
+impl Revoked {
+    /// Refuses this name's certificates from before `time` too.
+    pub fn add_since(&mut self, name: &str, time: i64) {
+        let latest = self.since.entry(name.to_owned()).or_insert(time);
+        *latest = time.max(*latest);
+    }
 }
 
 impl Permissions {
@@ -67,8 +87,44 @@ impl Permissions {
     }
 
     /// Returns, by a node's id, the time before which its certificates are refused.
-    pub const fn nodes_since(&self) -> &BTreeMap<u64, i64> {
-        &self.nodes_since
+    pub fn nodes_since(&self) -> BTreeMap<u64, i64> {
+        let of_node = |(name, time): (&String, &i64)| {
+            Some((name.strip_prefix(NODE_PREFIX)?.parse().ok()?, *time))
+        };
+        self.revoked.since.iter().filter_map(of_node).collect()
+    }
+
+    /// Returns what these permissions revoke.
+    pub const fn revoked(&self) -> &Revoked {
+        &self.revoked
+    }
+
+    /// Returns the same permissions and digest, without the credentials that `further` revokes.
+    #[must_use]
+    pub fn revoking(&self, further: &Revoked) -> Self {
+        let mut revoked = self.revoked.clone();
+        revoked.tokens.extend(&further.tokens);
+        for (name, time) in &further.since {
+            revoked.add_since(name, *time);
+        }
+        let mut identities = self.identities.clone();
+        for (name, identity) in &mut identities {
+            let certificates_since = revoked.since.get(&**name).copied();
+            if certificates_since != identity.certificates_since {
+                *identity = Arc::new(Identity {
+                    name: name.clone(),
+                    admin: identity.admin,
+                    grants: identity.grants.clone(),
+                    quota: identity.quota,
+                    certificates_since,
+                    allowance: Allowance::new(identity.quota.rate),
+                    cells: OnceLock::new(),
+                });
+            }
+        }
+        let valid = self.tokens().filter(|(hash, _)| !revoked.tokens.contains(hash));
+        let tokens = valid.map(|(hash, of)| (hash, Arc::clone(&identities[&of.name]))).collect();
+        Self { identities, tokens, revoked, digest: self.digest }
     }
 
     /// Returns the hashes of all access tokens, each with its identity.
@@ -95,8 +151,8 @@ impl Permissions {
 
 /// Parses the text of a permissions file; the error lists all problems.
 pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
-    let mut reader = Reader { text, problems: Vec::new(), since: BTreeMap::new() };
-    reader.since_lines();
+    let mut reader = Reader { text, problems: Vec::new(), revoked: Revoked::default() };
+    reader.revoking_lines();
     let table = match DeTable::parse(text) {
         Ok(table) => table.into_inner(),
         Err(error) => {
@@ -108,11 +164,8 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
     };
     let digest = Sha256::digest(text);
     let (digest, _) = digest.split_first_chunk().expect("it has 32 bytes");
-    let of_node =
-        |(name, time): (&&str, &i64)| Some((name.strip_prefix(NODE_PREFIX)?.parse().ok()?, *time));
-    let nodes_since = reader.since.iter().filter_map(of_node).collect();
     let mut permissions =
-        Permissions { digest: u64::from_be_bytes(*digest), nodes_since, ..Permissions::default() };
+        Permissions { digest: u64::from_be_bytes(*digest), ..Permissions::default() };
     for (name, entry) in &table {
         let at = name.span().start;
         reader.check_name(at, name.get_ref());
@@ -136,28 +189,35 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
     if table.is_empty() {
         reader.problem(0, "the file names no identity, so nobody could connect");
     }
-    if reader.problems.is_empty() { Ok(permissions) } else { Err(reader.report()) }
+    if !reader.problems.is_empty() {
+        return Err(reader.report());
+    }
+    Ok(permissions.revoking(&reader.revoked))
 }
 
 struct Reader<'a> {
     text: &'a str,
     /// Each with its offset in the text.
     problems: Vec<(usize, String)>,
-    /// The latest time of each identity in a `SINCE_LINE`.
-    since: BTreeMap<&'a str, i64>,
+    revoked: Revoked,
 }
 
 impl Reader<'_> {
-    fn since_lines(&mut self) {
+    fn revoking_lines(&mut self) {
         let (text, mut at) = (self.text, 0);
         for line in text.split_inclusive('\n') {
             if let Some(rest) = line.trim().strip_prefix(SINCE_LINE) {
                 let (name, time) = rest.split_once(' ').unwrap_or_default();
                 if let Some(time) = unix_time(&DeValue::String(time.trim().into())) {
-                    let latest = self.since.entry(name).or_insert(time);
-                    *latest = time.max(*latest);
+                    self.revoked.add_since(name, time);
                 } else {
                     self.problem(at, format!("expected {SINCE_LINE}NAME 2026-01-31T12:00:00Z"));
+                }
+            } else if let Some(rest) = line.trim().strip_prefix(WITHDRAWN_LINE) {
+                if let Some(hash) = hash(rest.trim()) {
+                    self.revoked.tokens.insert(hash);
+                } else {
+                    self.problem(at, format!("expected {WITHDRAWN_LINE}and 64 hexadecimal digits"));
                 }
             }
             at += line.len();
@@ -194,7 +254,7 @@ impl Reader<'_> {
 
     fn identity(&mut self, name: &str, entry: &DeTable<'_>, permissions: &mut Permissions) {
         let (mut admin, mut grants, mut tokens) = (false, Vec::new(), Vec::new());
-        let (mut quota, mut certificates_since) = (Quota::NONE, None);
+        let mut quota = Quota::NONE;
         for (key, value) in entry {
             let at = value.span().start;
             let right = Right::ALL.into_iter().find(|right| right.name() == key.get_ref());
@@ -218,7 +278,7 @@ impl Reader<'_> {
                     ),
                 },
                 (None, SINCE) => match unix_time(value.get_ref()) {
-                    Some(time) => certificates_since = Some(time),
+                    Some(time) => self.revoked.add_since(name, time),
                     None => self.problem(
                         at,
                         format!("[{name}] {SINCE} is a time, as in \"2026-01-31T12:00:00Z\""),
@@ -245,7 +305,7 @@ impl Reader<'_> {
             admin,
             grants,
             quota,
-            certificates_since: certificates_since.max(self.since.get(name).copied()),
+            certificates_since: self.revoked.since.get(name).copied(),
             allowance,
             cells: OnceLock::new(),
         };

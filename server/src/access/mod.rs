@@ -3,7 +3,8 @@
 //! The permissions file names identities and gives each its rights, as patterns of keys. A client
 //! shows its identity once, in its hello; every request of its connection is then checked here,
 //! before anything is proposed or forwarded. Without a permissions file nobody is asked.
-//! Once the cluster has a policy, its permissions replace those of the file.
+//! Once the cluster has a policy, its permissions replace those of the file. What the file revokes
+//! stays revoked, because the policy may be older than the file, as after a restore.
 //!
 //! Rights are never checked in `apply`: nodes read the file at different moments, and replicas that
 //! decide differently are no replicas. Invariants: what no rule allows is refused, and giving back
@@ -33,7 +34,7 @@ use leasehold_protocol::access::OF_THE_POLICY;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
-pub use self::file::{NODE_PREFIX, Permissions, SINCE_LINE, parse};
+pub use self::file::{NODE_PREFIX, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::in_use::{InUse, Presence, merge as merge_credentials};
@@ -62,7 +63,7 @@ pub struct Access {
 struct Source {
     path: PathBuf,
     /// Read once per connection, never per request.
-    permissions: Mutex<Arc<Permissions>>,
+    permissions: Mutex<Layers>,
     /// The edition of the policy that they belong to; 0 while they are the file's.
     edition: AtomicU64,
     /// The administrator whom this node admits whatever the permissions say.
@@ -75,6 +76,24 @@ struct Source {
     /// Further connections beyond the quota, which have not shown yet that they need a place.
     provisional: Seats,
     watches: Seats,
+}
+
+/// A node's permissions, and what they are made of.
+#[derive(Debug)]
+struct Layers {
+    file: Arc<Permissions>,
+    policy: Option<Arc<Permissions>>,
+    enforced: Arc<Permissions>,
+}
+
+impl Layers {
+    fn new(file: Arc<Permissions>, policy: Option<Arc<Permissions>>) -> Self {
+        let enforced = match &policy {
+            Some(policy) => Arc::new(policy.revoking(file.revoked())),
+            None => Arc::clone(&file),
+        };
+        Self { file, policy, enforced }
+    }
 }
 
 /// Whether a client has met the cluster before. Only then can it hold a lock.
@@ -114,7 +133,7 @@ impl Access {
 
     /// Access by `permissions`, which `reload` reads again from `path`.
     pub fn with(permissions: Permissions, path: &Path) -> Self {
-        let permissions = Mutex::new(Arc::new(permissions));
+        let permissions = Mutex::new(Layers::new(Arc::new(permissions), None));
         let (edition, period, rescue) = (AtomicU64::new(0), AtomicU64::new(0), OnceLock::new());
         let connections = Seats::shown_as(ByTenant::Connections);
         let watches = Seats::shown_as(ByTenant::Watches);
@@ -149,7 +168,7 @@ impl Access {
         let Some(source) = &self.source else { return false };
         audit::policy_enforced(edition, permissions.digest());
         let mut present = source.lock();
-        *present = Arc::new(permissions);
+        *present = Layers::new(Arc::clone(&present.file), Some(Arc::new(permissions)));
         source.edition.store(edition, Ordering::SeqCst);
         self.changes.fetch_add(1, Ordering::SeqCst);
         true
@@ -188,18 +207,16 @@ impl Access {
         match read(&source.path) {
             Ok(permissions) => {
                 let (digest, mut present) = (permissions.digest(), source.lock());
-                if self.edition() > 0 {
-                    if digest != present.digest() {
-                        tracing::warn!(
-                            "the permissions file differs from the cluster's policy, and is ignored; \
-                             `leasehold policy apply` changes the policy"
-                        );
-                    }
-                    return true;
-                }
-                *present = Arc::new(permissions);
+                *present = Layers::new(Arc::new(permissions), present.policy.clone());
                 self.changes.fetch_add(1, Ordering::SeqCst);
-                audit::reloaded(digest, seal(digest));
+                match &present.policy {
+                    None => audit::reloaded(digest, seal(digest)),
+                    Some(policy) if policy.digest() == digest => {}
+                    Some(_) => tracing::warn!(
+                        "the permissions file differs from the cluster's policy, and is ignored \
+                         except for its revocations; `leasehold policy apply` changes the policy"
+                    ),
+                }
                 true
             }
             Err(error) => {
@@ -233,6 +250,18 @@ impl Access {
     /// Returns the present permissions.
     pub fn permissions(&self) -> Arc<Permissions> {
         self.source.as_ref().map(|source| source.permissions()).unwrap_or_default()
+    }
+
+    /// Returns the node's own file, as it was last read.
+    pub fn file(&self) -> Arc<Permissions> {
+        self.source.as_ref().map(|source| Arc::clone(&source.lock().file)).unwrap_or_default()
+    }
+
+    /// Returns the permissions as the policy states them, or the file if there is no policy.
+    pub fn stated_permissions(&self) -> Arc<Permissions> {
+        let Some(source) = &self.source else { return Arc::default() };
+        let layers = source.lock();
+        Arc::clone(layers.policy.as_ref().unwrap_or(&layers.file))
     }
 
     /// Returns the same client under the present permissions; `None` if they do not know it.
@@ -368,10 +397,10 @@ impl Principal {
 
 impl Source {
     fn permissions(&self) -> Arc<Permissions> {
-        Arc::clone(&self.lock())
+        Arc::clone(&self.lock().enforced)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Arc<Permissions>> {
+    fn lock(&self) -> MutexGuard<'_, Layers> {
         // A poisoned lock holds a whole value all the same: it is only ever replaced.
         self.permissions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -382,7 +411,12 @@ impl Source {
     }
 
     fn identity(&self, credential: &Credential) -> Option<Arc<Identity>> {
-        self.rescuer(credential).or(self.lock().identity(credential)).cloned()
+        self.rescuer(credential).or(self.lock().enforced.identity(credential)).cloned()
+    }
+
+    /// Whether the policy has this access token, so that only the file can be why it is refused.
+    fn is_withdrawn_by_file(&self, credential: &Credential) -> bool {
+        self.lock().policy.as_ref().is_some_and(|policy| policy.identity(credential).is_some())
     }
 
     /// Returns how many connections an identity may have if its idle ones make room.
@@ -406,6 +440,9 @@ impl Source {
             let credential = Credential::of(remote, token)?;
             match (self.identity(&credential), self.edition.load(Ordering::SeqCst)) {
                 (Some(identity), _) => Ok((credential, identity)),
+                _ if self.is_withdrawn_by_file(&credential) => {
+                    Err(format!("{credential} is withdrawn by this node's permissions file"))
+                }
                 (None, 0) => Err(format!(
                     "{credential} is not in this node's permissions file, as it last read it"
                 )),

@@ -213,12 +213,12 @@ impl Reloader {
         if edition > 0 {
             self.active.remove("permissions");
         }
-        let shared = self.active.values().cloned().collect();
+        let mut shared: Vec<_> = self.active.values().cloned().collect();
         let is_ignored = settings::ignores_permissions(&self.config, &self.access, &self.enforcer);
         let mut unapplied = self.unapplied.clone();
         unapplied.extend(self.tls_problem.clone());
-        let ignored = || format!("{PERMISSIONS_IGNORED}, until you run `leaseholdd tenant apply`");
-        unapplied.extend(is_ignored.then(ignored));
+        // Not among the `unapplied`, because a node can also start with such a file.
+        shared.extend(is_ignored.then(settings::overridden_file));
         self.metrics.health().set_settings(ActiveSettings { shared, unapplied });
         is_ignored
     }

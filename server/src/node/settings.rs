@@ -9,7 +9,7 @@ use leasehold_input::pem;
 use sha2::{Digest as _, Sha256};
 
 use crate::access::{self, Access};
-use crate::admin::Setting;
+use crate::admin::{PERMISSIONS_IGNORED, RISK, Setting};
 use crate::config::Config;
 use crate::env::Clock as _;
 use crate::policy::Enforcer;
@@ -73,6 +73,14 @@ pub(crate) fn ignores_permissions(config: &Config, access: &Access, enforcer: &E
         modified_ms(file) > applied_ms
             && access::read(file).is_ok_and(|read| read.digest() != access.digest())
     })
+}
+
+/// Returns the warning of a node whose permissions file is overridden.
+pub(super) fn overridden_file() -> Setting {
+    let shown = format!(
+        "may have an outdated policy: {PERMISSIONS_IGNORED}, until you run `leaseholdd tenant apply`"
+    );
+    Setting { shown, ..dated(RISK, 0) }
 }
 
 /// Describes the cluster's policy; the edition 0 is none.

@@ -122,6 +122,8 @@ impl<E: Env> PolicyService<E> {
         let (upload, is_dry_run) = (apply.upload, apply.is_dry_run);
         let silent = members.iter().filter(|member| member.access().is_none());
         let silent: Vec<_> = silent.map(|member| Flaw::Silent(member.node)).collect();
+        let answering = members.iter().filter(|member| member.access().is_some());
+        let answering: Vec<_> = answering.map(|member| member.node).collect();
         let change = Change { base, apply, members, enforcer, now_ms };
         let revision = E::offload(move || change.revise(&proposal)).await.map_err(refusal)?;
         self.check_quorum(&revision.cut_off, &silent).await.map_err(refusal)?;
@@ -131,7 +133,7 @@ impl<E: Env> PolicyService<E> {
         }
         let mut changes = revision.changes;
         if is_dry_run && replaced == 0 {
-            changes.extend(self.describe_files());
+            changes.extend(self.describe_files(&answering).await);
         }
         Ok(AccessReply::Applied(Applied { replaced, edition, changes }))
     }
@@ -157,13 +159,33 @@ impl<E: Env> PolicyService<E> {
         Ok(())
     }
 
-    /// The first edition is compared with the leader's permissions file only. Returns lines about the
-    /// nodes that have another file.
-    fn describe_files(&self) -> Vec<String> {
-        let Some(published) = self.context.metrics.health().published() else { return Vec::new() };
-        let problems = published.diagnosis.reply.problems.iter();
-        let lasting = problems.filter(|it| it.degrades && it.kind.ends_with("_permissions"));
-        lasting.map(|problem| format!("! {}", problem.text)).collect()
+    /// The first edition is compared with the leader's files only. Returns lines about the nodes that
+    /// have other files.
+    async fn describe_files(&self, answering: &[NodeId]) -> Vec<String> {
+        /// Nodes that have just started or reloaded need this long to compare their files.
+        const PATIENCE: Duration = Duration::from_secs(4);
+        let began = self.context.clock.now();
+        loop {
+            let published = self.context.metrics.health().published();
+            let reply = published.as_ref().map(|published| &published.diagnosis.reply);
+            let problems = reply.iter().flat_map(|reply| &reply.problems);
+            let (lasting, recent): (Vec<_>, Vec<_>) = problems
+                .filter(|it| it.kind.ends_with("_permissions") || it.kind.ends_with("_tls_crl"))
+                .partition(|problem| problem.degrades);
+            let is_compared = |node: NodeId| {
+                node == self.context.peers.node()
+                    || reply.is_some_and(|reply| reply.nodes.iter().any(|it| it.node == node))
+            };
+            let unknown = answering.iter().filter(|node| !is_compared(**node));
+            let mut lines: Vec<_> =
+                unknown.map(|node| format!("! node {node} has not reported its files")).collect();
+            let is_settled = lines.is_empty() && recent.is_empty();
+            if is_settled || self.context.clock.now().since(began) >= PATIENCE {
+                lines.extend(lasting.iter().map(|problem| format!("! {}", problem.text)));
+                return lines;
+            }
+            E::Rt::sleep(LOOK_EVERY).await;
+        }
     }
 
     /// Writes a policy to the log, one part after the other, so that other entries pass between them.

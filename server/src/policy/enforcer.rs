@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use leasehold_protocol::access::{CredentialsInUse, NodeAccess};
 
 use super::document::Policy;
-use crate::access::{self, Access};
+use crate::access::{self, Access, Permissions};
 use crate::identity::{Edition, FileError, delete_policy, load_policy, store_policy};
 use crate::reload::Reload;
 use crate::tls::{Revocations, Tls};
@@ -67,11 +67,15 @@ impl Enforcer {
         Ok(enforcer)
     }
 
-    /// Until there is a policy, refuses the nodes' certificates that the permissions file refuses.
+    /// Refuses the nodes' certificates that the permissions file refuses, beside what the policy revokes.
     pub fn follow_file(&self) {
         let _turn = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(tls) = self.tls.as_ref().filter(|_| self.policy().edition == 0) {
-            tls.enforce(Revocations::default().with_nodes(self.access.permissions().nodes_since()));
+        self.refuse_certificates(&self.policy(), &self.access.permissions());
+    }
+
+    fn refuse_certificates(&self, policy: &Policy, permissions: &Permissions) {
+        if let Some(tls) = &self.tls {
+            tls.enforce(Revocations::import(&policy.revoked).with_nodes(permissions.nodes_since()));
         }
     }
 
@@ -158,9 +162,7 @@ impl Enforcer {
         let (edition, revoked) = (policy.edition, policy.revoked_certificates());
         let turn = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
         // First, because the new edition tells connections that their certificates were reviewed.
-        if let Some(tls) = &self.tls {
-            tls.enforce(Revocations::import(&policy.revoked).with_nodes(permissions.nodes_since()));
-        }
+        self.refuse_certificates(&policy, &permissions.revoking(self.access.file().revoked()));
         if self.access.enforce(edition, permissions) {
             tracing::info!(edition, revoked, "the cluster's access policy is enforced");
         } else {

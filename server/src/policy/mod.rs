@@ -29,6 +29,7 @@ use openraft::AsyncRuntime;
 
 use self::change::Uploads;
 pub use self::enforcer::Enforcer;
+pub use self::revise::revived_serial;
 use crate::admin::{CoreHandle, Gauge};
 use crate::env::Env;
 use crate::env::channels::{Notify, Semaphore};

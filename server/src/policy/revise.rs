@@ -21,6 +21,16 @@ const NAMED_MAX: usize = 5;
 /// The room for changes in a refusal, in bytes. The rest of an error's message is for the advice.
 const LISTED_LEN_MAX: usize = MESSAGE_LEN_MAX - 450;
 
+/// What surrounds the serial number in the line about a certificate that is no longer revoked.
+const REVIVED: (&str, &str) = ("+ certificate ", ": valid again");
+
+/// Returns the serial number of the certificate that a line of a difference makes valid again.
+pub fn revived_serial(line: &str) -> Option<Vec<u8>> {
+    let (before, after) = REVIVED;
+    let digits = line.strip_prefix(before)?.strip_suffix(after)?;
+    data_encoding::HEXLOWER.decode(digits.as_bytes()).ok()
+}
+
 /// The state of the cluster against which a proposal is checked.
 pub(super) struct Change {
     /// The present policy, which `enforcer` enforces.
@@ -63,7 +73,8 @@ impl Change {
     pub(super) fn revise(&self, proposal: &[u8]) -> Result<Revision, String> {
         self.check_members()?;
         let proposal: Proposal = codec::decode(proposal).map_err(|error| error.to_string())?;
-        let (former, next) = (self.enforcer.access().permissions(), parse(&proposal.permissions)?);
+        let (former, next) =
+            (self.enforcer.access().stated_permissions(), parse(&proposal.permissions)?);
         let mut difference = Difference::default();
         let policy = Policy {
             edition: self.base.edition + 1,
@@ -186,6 +197,14 @@ impl Change {
             difference.changes.push(format!("- {}: the identity is removed", gone.name));
             removed.insert(gone.name.to_string(), since(gone) + 1);
         }
+        // A file also has the times of identities that were removed before it.
+        let cut_offs = former.revoked().since.iter().chain(&next.revoked().since);
+        for (name, time) in cut_offs.filter(|(name, _)| !name.starts_with(access::NODE_PREFIX)) {
+            if former.named(name).is_none() || next.named(name).is_none() {
+                let earliest = removed.entry(name.clone()).or_insert(*time);
+                *earliest = (*earliest).max(*time);
+            }
+        }
         for identity in next.identities() {
             let (name, before) = (&identity.name, former.named(&identity.name));
             match before {
@@ -225,6 +244,7 @@ impl Change {
                 .is_some_and(|it| it.name == identity.name)
         };
         let mut withdrawn: BTreeSet<_> = self.base.withdrawn_tokens.iter().copied().collect();
+        withdrawn.extend(former.revoked().tokens.iter().chain(&next.revoked().tokens));
         for (hash, identity) in next.tokens().filter(|(hash, it)| !has(former, *hash, it)) {
             let line = format!("+ {}", describe(hash, identity));
             if withdrawn.remove(&hash) {
@@ -259,8 +279,8 @@ impl Change {
         let (added, lacking) = (missing(&listed, &former), missing(&former, &listed));
         difference.changes.extend(describe(&added).map(|added| format!("- {added}: revoked")));
         if self.apply.allows_revival {
-            let revived =
-                lacking.iter().map(|serial| format!("+ certificate {serial}: valid again"));
+            let (before, after) = REVIVED;
+            let revived = lacking.iter().map(|serial| format!("{before}{serial}{after}"));
             difference.changes.extend(revived);
             return Ok(listed);
         }

@@ -141,8 +141,8 @@ impl Revocations {
 
     /// Also refuses the certificates of these nodes whose validity starts before these times.
     #[must_use]
-    pub fn with_nodes(self, nodes_since: &BTreeMap<u64, i64>) -> Self {
-        Self { nodes_since: nodes_since.clone(), ..self }
+    pub fn with_nodes(self, nodes_since: BTreeMap<u64, i64>) -> Self {
+        Self { nodes_since, ..self }
     }
 
     /// Returns what a policy stores.

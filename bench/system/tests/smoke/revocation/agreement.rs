@@ -131,7 +131,7 @@ fn slow_a_policy_settles_the_differences_that_it_covers() {
     site.publish_as("second-crl", site.ca.list(2, &[LEAKED, LEAKED + 1]));
     reload(&mut cluster, 2, "is ignored");
     status_says(&cluster, 1, "newer on node 2 (1 revoked certificate beyond the policy)");
-    status_says(&cluster, 1, "node 2 was incomplete: the access policy overrides");
+    status_says(&cluster, 1, "node 2 may have an outdated policy: the access policy overrides");
 }
 
 #[test]
