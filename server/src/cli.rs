@@ -49,8 +49,12 @@ pub enum Action {
     Member(init::Member),
     /// Replace the cluster secret in them.
     Secret(init::Secret),
+    /// Replace the CA in them.
+    Ca(init::Ca),
     /// Write their Kubernetes Secrets.
     Kubernetes(init::Kubernetes),
+    /// Bring back their access policy, and open the cluster.
+    Reopen(init::Reopen),
     /// Check this machine and the peers.
     Doctor {
         /// The configuration.
@@ -95,8 +99,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
         "init" => return Ok(Action::Init(derived(matches))),
         "tenant" => return Ok(Action::Tenant(derived(matches))),
         "node" => return Ok(Action::Member(derived(matches))),
+        "ca" => return Ok(Action::Ca(derived(matches))),
         "kubernetes" => return Ok(Action::Kubernetes(derived(matches))),
         "secret" => return Ok(Action::Secret(derived(matches))),
+        "reopen" => return Ok(Action::Reopen(derived(matches))),
         "doctor" => return doctor(matches, matches.get_flag("json")),
         "bootstrap" => {
             let Action::Doctor { config, .. } = doctor(matches, false)? else {
@@ -195,6 +201,7 @@ fn command() -> clap::Command {
                 init::Tenant::command(),
                 init::Member::command(),
                 init::Secret::command(),
+                init::Ca::command(),
                 init::Kubernetes::command(),
                 start,
                 check,
@@ -206,6 +213,7 @@ fn command() -> clap::Command {
                 restoring::restore(),
                 restoring::recover(),
                 restoring::bootstrap(),
+                init::Reopen::command(),
             ]
             .map(|command| command.after_help(AFTER_HELP)),
         )

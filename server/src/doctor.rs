@@ -22,6 +22,7 @@ use leasehold_input::show::printable;
 use leasehold_protocol::ids::DiskId;
 use serde::Serialize;
 
+pub use self::machine::unreadable_files;
 pub use self::owners::{closed_data, started_by_root};
 pub use self::policy::against_policy;
 pub use self::running::older_list;

@@ -32,7 +32,9 @@ fn main() -> ExitCode {
         Ok(Action::Tenant(request)) => return print(request.run()).into(),
         Ok(Action::Member(request)) => return print(request.run()).into(),
         Ok(Action::Secret(request)) => return print(request.run()).into(),
+        Ok(Action::Ca(request)) => return print(request.run()).into(),
         Ok(Action::Kubernetes(request)) => return print(request.run()).into(),
+        Ok(Action::Reopen(request)) => return print(request.run()).into(),
         Ok(Action::Bootstrap(config)) => Ok(print(restore::bootstrap(&config))),
         Ok(Action::Doctor { config, file, problems, json }) => {
             let report = doctor::Report::of(&config, file.as_deref(), &problems);
@@ -64,6 +66,9 @@ fn signals() -> Result<Shutdown, NodeError> {
 fn check(config: &Config) -> Exit {
     for warning in config.warnings().into_iter().chain(doctor::unwritable(config)) {
         eprintln!("warning: {warning}");
+    }
+    if let Some(why) = doctor::unreadable_files(config) {
+        return print(Err(why));
     }
     if let Some(what) = doctor::older_list(config) {
         return print(Err(format!("{what}; install the CA's newest list")));

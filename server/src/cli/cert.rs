@@ -1,7 +1,7 @@
 //! `leaseholdd cert`: makes the certificates, keys and the secret of a cluster.
 //!
 //! A cluster has a CA of its own: public ones no longer issue certificates for clients. No key is ever
-//! overwritten, and keys are readable by their owner only. The CA's key is needed on no node.
+//! overwritten, and only a node's key is readable by more than its owner. The CA's key is needed on no node.
 
 pub(super) mod key;
 mod ledger;
@@ -23,10 +23,10 @@ use rcgen::{
 use x509_parser::time::ASN1Time;
 
 pub use self::key::KeyType;
-pub(super) use self::ledger::{Certificate, Ledger, adopt, record};
+pub(super) use self::ledger::{Certificate, LEDGER, Ledger, adopt, record};
 pub(super) use self::revoked::Revoked;
 use self::show::show;
-use super::init::Applying;
+use super::init::{Applying, set_mode};
 use super::{Failure, path_parser};
 use crate::config;
 use crate::env::Clock;
@@ -46,6 +46,8 @@ const NODE: &str = "node";
 pub(super) const GATEWAY: &str = "gateway";
 /// The file with the revocation list.
 pub(super) const CRL: &str = "crl.pem";
+/// Root copies a node's key to its host, where the service reads it by its group.
+pub(super) const NODE_KEY_MODE: u32 = 0o640;
 /// The file with the cluster secret.
 pub(super) const SECRET: &str = "secret";
 
@@ -122,7 +124,7 @@ pub(super) fn command() -> clap::Command {
             verb("create-gateway", "Create gateway.pem and gateway-key.pem for a gRPC gateway")
                 .args([&dir, &hosts]),
             Applying::augment_args(clap::Command::new("revoke").args(revoke))
-                .about("Add one certificate to the revocation list, crl.pem"),
+                .about("Revoke one certificate in the running cluster, and in crl.pem"),
             verb("secret", "Create the file `secret`, which all nodes share").arg(&dir),
             verb("show", "Describe the certificates or revocation lists in a file").arg(file),
         ])
@@ -259,7 +261,12 @@ pub(super) fn now() -> ASN1Time {
 /// of all later ones. Certificates count whole seconds, so this waits for the next second.
 pub(super) fn cut_off() -> String {
     std::thread::sleep(Duration::from_millis(1001 - OsClock.wall_ms() % 1000));
-    let time = now().to_datetime() - CLOCK_MARGIN;
+    time_text(now().timestamp() - CLOCK_MARGIN.as_secs().cast_signed())
+}
+
+/// Returns a Unix time in RFC 3339.
+pub(super) fn time_text(seconds: i64) -> String {
+    let time = ASN1Time::from_timestamp(seconds).unwrap_or_else(|_| now()).to_datetime();
     format!("{}T{:02}:{:02}:{:02}Z", time.date(), time.hour(), time.minute(), time.second())
 }
 
@@ -343,6 +350,9 @@ impl Pair {
             return Err(exists(&certificate_path));
         }
         write_new(&key_path, &self.key, 0o600)?;
+        if name == NODE {
+            set_mode(&key_path, NODE_KEY_MODE)?;
+        }
         write_new(&certificate_path, &self.certificate, 0o644)?;
         Ok(certificate_path)
     }
@@ -390,9 +400,14 @@ mod tests {
         let client = run(&Request::Client(dir.to_owned(), "billing".to_owned())).unwrap();
         assert!(client.contains("leasehold:billing"), "{client}");
         let secret = create_secret(dir).unwrap();
-        for private in ["ca-key.pem", "node-key.pem", "billing-key.pem", "secret"] {
+        for (private, expected) in [
+            ("ca-key.pem", 0o600),
+            ("node-key.pem", 0o640),
+            ("billing-key.pem", 0o600),
+            ("secret", 0o600),
+        ] {
             let mode = std::fs::metadata(dir.join(private)).unwrap().permissions().mode();
-            assert_eq!(mode & 0o777, 0o600, "{private}");
+            assert_eq!(mode & 0o777, expected, "{private}");
         }
         assert!(std::fs::read_to_string(secret).unwrap().len() > 64);
     }

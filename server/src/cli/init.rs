@@ -13,6 +13,7 @@
 //! DIR/replaced/      the permissions that commands have overwritten
 //! ```
 
+mod ca;
 mod call;
 mod client;
 mod delivery;
@@ -24,6 +25,8 @@ mod members;
 mod node;
 mod nodes;
 mod policy;
+mod reopen;
+mod revocations;
 pub(super) mod revoke;
 mod secret;
 mod tenant;
@@ -35,6 +38,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser};
 
+pub use self::ca::Ca;
 use self::client::Credential;
 pub use self::delivery::Applying;
 use self::directory::Directory;
@@ -43,6 +47,7 @@ use self::kubernetes::Namespace;
 pub use self::members::{Member, Numbered};
 use self::nodes::Host;
 pub use self::policy::Apply;
+pub use self::reopen::Reopen;
 pub use self::secret::Secret;
 pub use self::tenant::{Named, Tenant};
 use super::{cert, path_parser};
@@ -186,7 +191,7 @@ impl Init {
         cert::write_new(&dir.join(CLUSTER_ENV), &variables, 0o644)?;
         let mut clients = Directory::lock(dir)?;
         let mut permissions = client::create(&mut clients, OPERATOR, Credential::Certificate)?;
-        permissions += "lock = [\"*\"]\nforce = [\"*\"]\nadmin = true\n";
+        permissions += client::OPERATOR_RIGHTS;
         for tenant in &self.tenants {
             permissions +=
                 &client::create_tenant(&mut clients, tenant, Credential::new(self.token))?;
@@ -222,19 +227,22 @@ impl Init {
         let lines = lines.iter().map(|(path, what)| (path.display().to_string(), what));
         let width = lines.clone().map(|(path, _)| path.len()).max().unwrap_or_default();
         let lines: Vec<_> = lines.map(|(path, what)| format!("{path:width$}  {what}\n")).collect();
-        Ok(lines.concat() + self.last_steps())
+        Ok(lines.concat() + &self.last_steps(dir))
     }
 
-    const fn last_steps(&self) -> &'static str {
-        match self.storage {
-            Storage::Persistent => {
-                "start the nodes within an hour, or run `leasehold end-quarantine` afterwards\n"
-            }
+    fn last_steps(&self, dir: &Path) -> String {
+        let mount = match self.storage {
+            Storage::Persistent => "",
             Storage::Local | Storage::Memory => {
-                "mount the storage at each node's data-dir: docs/operate/storage.md\n\
-                start the nodes within an hour, or run `leasehold end-quarantine` afterwards\n"
+                "mount the storage at each node's data-dir: docs/operate/storage.md\n"
             }
-        }
+        };
+        let env = dir.join(CLIENTS).join(OPERATOR).join("env");
+        format!(
+            "{mount}start the nodes, source {}, and open the new cluster, by hand and only this \
+             once:\n  leasehold end-quarantine\n",
+            env.display()
+        )
     }
 }
 
@@ -248,7 +256,7 @@ fn claim(dir: &Path) -> Result<(), String> {
 }
 
 /// Sets a mode, whatever the umask is.
-fn set_mode(path: &Path, mode: u32) -> Result<(), String> {
+pub(super) fn set_mode(path: &Path, mode: u32) -> Result<(), String> {
     fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).map_err(at(path))
 }
 

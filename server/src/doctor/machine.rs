@@ -47,6 +47,12 @@ pub(super) fn readable_files(config: &Config, file: Option<&Path>) -> Option<Fin
     (!closed.is_empty()).then(|| CONFIG.failure(what, remedy))
 }
 
+/// Returns a sentence about the files that root can read and the service cannot, with the remedy.
+pub fn unreadable_files(config: &Config) -> Option<String> {
+    let Finding { what, remedy, .. } = readable_files(config, None)?;
+    Some(format!("{what}; {}", remedy?))
+}
+
 /// Returns the groups of a user; none if they cannot be found out.
 pub(super) fn groups_of(user: u32) -> Vec<u32> {
     let listed = Command::new("id").arg("-G").arg(user.to_string()).output();

@@ -129,7 +129,7 @@ fn slow_unrecorded_certificates_stay_out_too() {
     site.make_old(&own);
     let mut node = site.start(port);
     site.admits("unrecorded");
-    assert!(site.run("tenant remove ci").contains("0.3.0 or later"));
+    assert!(site.run("tenant remove ci --no-apply").contains("0.3.0 or later"));
     site.run("tenant add ci");
     node.signal(Signal::HUP).unwrap();
     site.refuses("unrecorded", "certificates-since");
@@ -151,7 +151,7 @@ fn slow_credentials_overlap_until_they_are_withdrawn() {
     site.copy_ci("first");
     apply("tenant renew ci");
     site.admits("first");
-    apply("cert revoke first/client.pem --dir ca");
+    apply("cert revoke first/client.pem --dir ca --no-apply");
     site.refuses("first", "revoked");
     site.admits("clients/ci");
     site.copy_ci("second");
@@ -162,11 +162,11 @@ fn slow_credentials_overlap_until_they_are_withdrawn() {
     for credentials in ["clients/ci", "old-token", "second"] {
         site.admits(credentials);
     }
-    apply("tenant token ci --finish");
+    apply("tenant token ci --finish --no-apply");
     site.refuses("old-token", "access token");
     site.admits("clients/ci");
 
-    apply("tenant revoke ci");
+    apply("tenant revoke ci --no-apply");
     site.refuses("clients/ci", "access token");
     site.refuses("second", "revoked");
     site.run("tenant renew ci");
@@ -180,6 +180,7 @@ fn slow_once_a_policy_is_applied_no_change_needs_a_reload() {
     let (site, own, port) = one_node();
     let _node = site.start(port);
     let run = |line: &str| succeeds(connected(site.0.path(), line));
+    site.operate("end-quarantine");
     site.operate("status --wait-healthy");
     site.copy_ci("certificate");
     run("tenant token ci --apply");
@@ -197,7 +198,6 @@ fn slow_once_a_policy_is_applied_no_change_needs_a_reload() {
     run("cert revoke certificate/client.pem --no-apply");
     site.replace(&format!("{own}/permissions.toml"), "web/*", "shop/*");
     assert_eq!(site.read("policy-edition"), edition);
-    site.admits("certificate");
     fs::rename(site.path("clients/ops"), site.path("admin")).unwrap();
     let mut apply = Command::new("bash");
     apply.args(["-c", r#". admin/env && "$0" tenant apply"#]).current_dir(site.0.path());
@@ -213,6 +213,7 @@ fn slow_new_nodes_join_by_the_printed_steps_and_clients_find_them() {
     let _slot = process::beside_others();
     let (site, _, port) = one_node();
     let first = site.start(port);
+    site.operate("end-quarantine");
     site.operate("status --wait-healthy");
     let _others = [(); 2].map(|()| {
         let port = three_ports();
@@ -238,18 +239,33 @@ fn members_change_and_edits_survive() {
     assert!(steps.contains("keep that file and change only: peers\n"), "{steps}");
     site.has("nodes/a/config.toml", "# rack 2\r\npeers = [\"1=a:7401\", \"2=b.lan:7401\",");
     site.has("nodes/d/config.toml", "node_id = 4 # mine\r\nshards = 2");
-    let key = fs::metadata(site.path("nodes/d/node-key.pem")).unwrap();
-    assert_eq!(key.permissions().mode() & 0o777, 0o640);
+    let key = site.path("nodes/d/node-key.pem");
+    let mode = || fs::metadata(&key).unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(), 0o640);
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     site.run("node renew 4");
+    assert_eq!(mode(), 0o640);
     assert_eq!(site.run("node remove 4").matches("revoked certificate").count(), 2);
     assert!(site.run("node add c --replace 3").contains("member replace 3 5 --peer c:7401"));
     site.has("nodes/b/config.toml", "[\"1=a:7401\", \"2=b:7401\", \"5=c:7401\"]");
     assert_eq!(site.read("nodes/c/crl.pem"), site.read("ca/crl.pem"));
-    // A node that joins gets no `first-start`.
-    assert_eq!(files(&site.path("nodes/c")).len() + 1, files(&site.path("nodes/b")).len());
+    assert_eq!(files(&site.path("nodes/c")).len(), files(&site.path("nodes/b")).len());
     site.run("node remove 1");
     for name in ["cluster.env", "clients/ops/env"] {
         site.has(name, "LEASEHOLD_ENDPOINTS='b:7400,c:7400'");
+    }
+}
+
+#[test]
+fn a_new_node_gets_no_first_start_from_an_earlier_directory() {
+    let site = Site::new("a b c");
+    let key = "first-start-file = '/etc/leasehold/first-start'\nsecret-file";
+    site.replace("nodes/a/config.toml", "\nsecret-file", &format!("\n{key}"));
+    fs::write(site.path("nodes/a/first-start"), "0\n").unwrap();
+    site.run("node add d");
+    for node in ["nodes/b", "nodes/d"] {
+        assert!(!site.read(&format!("{node}/config.toml")).contains("first-start"), "{node}");
+        assert!(!site.path(node).join("first-start").exists(), "{node}");
     }
 }
 
@@ -281,7 +297,7 @@ fn lines_may_end_with_a_carriage_return_and_no_edit_loses_a_cut_off() {
     for file in ["nodes/a/config.toml", "nodes/a/permissions.toml", "cluster.env"] {
         site.replace(file, "\n", "\r");
     }
-    for line in ["tenant remove ci", "tenant add shop", "node add b"] {
+    for line in ["tenant remove ci --no-apply", "tenant add shop", "node add b"] {
         site.run(line);
     }
     site.has("nodes/b/permissions.toml", CUT_OFF);
@@ -305,11 +321,13 @@ fn the_commands_say_which_credentials_count() {
     assert!(!current().contains(&serial));
     site.run("tenant token ci");
     assert!(current().contains("access token"));
-    assert!(site.run("tenant token ci --finish").contains(&revoke));
-    site.run(&revoke);
+    assert!(site.run("tenant token ci --finish --no-apply").contains(&revoke));
+    site.run(&format!("{revoke} --no-apply"));
     assert!(!site.run("tenant renew ci").contains(&revoke));
     assert!(site.run("cert show ca/crl.pem").contains(&format!("revoked: {serial} on ")));
-    assert!(site.run("cert revoke gateway/gateway.pem").contains("do not read the list"));
+    assert!(
+        site.run("cert revoke gateway/gateway.pem --no-apply").contains("do not read the list")
+    );
 }
 
 #[test]
@@ -324,7 +342,7 @@ fn a_replacement_gets_the_first_revocation_list() {
         // On another host, the old node may still run.
         assert_eq!(steps.contains("stays valid"), host == "d", "{steps}");
         if host == "d" {
-            site.run("node revoke 3");
+            site.run("node revoke 3 --no-apply");
         }
         site.has(&format!("nodes/{host}/config.toml"), "tls-crl");
         assert_eq!(site.read(&format!("nodes/{host}/crl.pem")), site.read("ca/crl.pem"));
@@ -337,7 +355,7 @@ fn the_printed_command_revokes_a_replaced_node_that_the_ledger_lacks() {
     fs::remove_file(site.path("ca/ledger")).unwrap();
     let steps = site.run("node add d --replace 3");
     let revoke = steps.split("`leaseholdd ").nth(1).unwrap().split('`').next().unwrap();
-    assert!(site.run(revoke).contains("revoked certificate"));
+    assert!(site.run(&format!("{revoke} --no-apply")).contains("revoked certificate"));
 }
 
 #[test]
@@ -364,10 +382,10 @@ fn a_shared_certificate_outlives_a_node() {
     assert!(site.run("node add c --replace 3").contains("certificate of node 3 stays valid"));
     site.has("nodes/all/config.toml", "\"2=b:7401\", \"4=c:7401\"]");
     site.has("nodes/all/config.toml", "join = true");
-    let (code, refusal) = ended(leaseholdd(site.0.path(), "node revoke 4"));
+    let (code, refusal) = ended(leaseholdd(site.0.path(), "node revoke 4 --no-apply"));
     assert!(code != 0 && refusal.contains("other nodes use the certificate"), "{refusal}");
     let serial = refusal.split("cert revoke ").nth(1).unwrap().split_whitespace().next().unwrap();
-    let warning = site.run(&format!("cert revoke {serial}"));
+    let warning = site.run(&format!("cert revoke {serial} --no-apply"));
     assert!(warning.contains("nodes/all has a revoked certificate"), "{warning}");
 }
 
@@ -380,9 +398,9 @@ fn links_and_comments_survive_and_a_lost_list_revives_nothing() {
     site.replace(file, "[\"web.eu\"]", "# the shop\n[\"web.eu\"]");
     site.run("tenant token web.eu");
     let list = site.run("tenant list");
-    site.run(&format!("cert revoke {}", list.split_whitespace().nth(2).unwrap()));
+    site.run(&format!("cert revoke {} --no-apply", list.split_whitespace().nth(2).unwrap()));
     fs::remove_file(site.path("ca/crl.pem")).unwrap();
-    assert!(!site.run("tenant remove ci").contains("revoked certificate"));
+    assert!(!site.run("tenant remove ci --no-apply").contains("revoked certificate"));
     site.has(file, "admin = true\n\n# the shop\n[\"web.eu\"]\nlock = [\"web.eu/*\"]\ntoken-sha256");
     assert!(link.is_symlink() && !site.path("clients/ci").exists());
 }
@@ -392,6 +410,8 @@ fn init_issues_access_tokens_and_a_certificate_for_gateways() {
     let site = Site::new("a --tenant ci --token --gateway grpc.example");
     assert!(site.run("tenant list").starts_with("ci   access token"));
     assert!(site.run("cert show gateway/gateway.pem").contains("names:   grpc.example\n"));
+    let (code, text) = ended(leaseholdd(site.0.path(), "cert revoke gateway/gateway.pem"));
+    assert!(code == 2 && text.contains("its callers do not read the list"), "{text}");
 }
 
 #[test]
@@ -406,18 +426,18 @@ fn a_refused_command_changes_nothing() {
         assert!(files(site.0.path()) == before, "{line}");
     };
     refused("tenant renew nobody", "there is no tenant");
-    refused("tenant revoke nobody", "there is no tenant");
-    refused("tenant remove ops", "the only admin");
-    refused("tenant token ci --finish", "no new access token");
+    refused("tenant revoke nobody --no-apply", "there is no tenant");
+    refused("tenant remove ops --no-apply", "the only admin");
+    refused("tenant token ci --finish --no-apply", "no new access token");
     refused("node add b", "give --replace 2");
     refused("node add d --id 3", "never reused");
     refused("node remove 4", "there is no node 4");
     refused("cert revoke other/ci.pem", "was not issued by");
     refused("cert revoke ca/ca.pem", "was not issued by");
     refused("cert create-gateway NODE.leasehold --dir ca", "reserved for nodes");
-    refused("cert revoke other/ci.pem --dir other --apply", "needs the directory that `init`");
+    refused("cert revoke other/ci.pem --dir other", "needs the directory that `init`");
     site.replace("nodes/c/crl.pem", "-----END", "");
-    refused("tenant revoke ci", "the list is damaged");
+    refused("tenant revoke ci --no-apply", "the list is damaged");
     refused("cert show nodes/c/crl.pem", "is it cut off?");
     site.replace("nodes/a/config.toml", "node-id = 1", "node-id = \"1\"");
     refused("node add d", "node-id: expected a whole number");

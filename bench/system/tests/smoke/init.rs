@@ -74,7 +74,8 @@ fn a_cluster_runs_from_its_files_and_keeps_its_tenants_apart() {
     let home = tempfile::Builder::new().prefix("it's \"here\" $x").tempdir().expect("a directory");
     let (home, ports) = (home.path(), [(); 3].map(|()| three_ports()));
     let hosts = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
-    succeeds(leaseholdd(home, &format!("init {hosts} --cluster prod --tenant red --in-place")));
+    let init = format!("init {hosts} --cluster prod --tenant red --in-place");
+    let steps = succeeds(leaseholdd(home, &init));
     let mut nodes = ports.map(|port| {
         let line = format!("start --config prod/nodes/127.0.0.1-{port}/config.toml");
         let mut node = leaseholdd(home, &line);
@@ -82,6 +83,8 @@ fn a_cluster_runs_from_its_files_and_keeps_its_tenants_apart() {
         Process::spawn(node).expect("it starts")
     });
     let clients = home.join("prod/clients");
+    let open = steps.lines().find_map(|line| line.strip_prefix("  leasehold ")).expect("a step");
+    until(open, || client("bash", &clients.join("ops"), open).0 == 0);
     let status = || client("bash", &clients.join("ops"), "status --wait-healthy --timeout 1m");
     until("the cluster is healthy", || status().1.starts_with("3 of 3 nodes healthy"));
 

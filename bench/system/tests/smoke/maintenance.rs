@@ -12,7 +12,7 @@ use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::init::{client, files, leaseholdd, succeeds, three_ports};
+use crate::init::{client, ended, files, leaseholdd, succeeds, three_ports};
 
 /// The clients work for as long as this file exists.
 const WORKING: &str = "working";
@@ -34,6 +34,7 @@ impl Site {
         fs::write(site.path(WORKING), "").expect("written");
         (1..=3).for_each(|id| site.start(id));
         until("it is founded", || client("bash", &site.path("clients/ops"), "member list").0 == 0);
+        site.operate("end-quarantine");
         site.operate("status --wait-healthy");
         site
     }
@@ -155,9 +156,9 @@ fn slow_credentials_and_members_change_under_load() {
 
     site.copy("clients/ci", "leaked");
     let thief = site.hold("leaked", "ci");
-    site.apply("tenant revoke ci");
+    site.apply("tenant revoke ci --no-apply");
     site.answers("leaked", "revoked");
-    site.run("tenant remove ci");
+    site.run("tenant remove ci --no-apply");
     site.apply("tenant add ci");
     site.restart(1);
     site.answers("clients/ci", "ci/");
@@ -167,7 +168,7 @@ fn slow_credentials_and_members_change_under_load() {
     site.answers("clients/web", "web/");
     site.answers("old-token", "web/");
     let web = site.hold("clients/web", "web");
-    site.apply("tenant token web --finish");
+    site.apply("tenant token web --finish --no-apply");
     site.restart(2);
 
     for step in ["secret replace", "secret replace --finish"] {
@@ -206,12 +207,48 @@ fn slow_credentials_and_members_change_under_load() {
 
 #[test]
 #[ignore = "slow"]
+fn slow_three_commands_replace_the_ca_and_revive_nobody() {
+    let _slot = process::beside_others();
+    let mut site = Site::new();
+    let shop = site.hold("clients/shop", "shop");
+    site.run("cert create-gateway grpc.example 10.0.0.9 --dir ca");
+    fs::create_dir(site.path("gateway")).unwrap();
+    for name in ["gateway.pem", "gateway-key.pem"] {
+        fs::rename(site.path("ca").join(name), site.path("gateway").join(name)).unwrap();
+    }
+    let old_gateway = fs::read(site.path("gateway/gateway.pem")).unwrap();
+    site.apply("tenant revoke ci --no-apply");
+    site.copy("clients/shop", "old-shop");
+
+    let (code, text) = ended(leaseholdd(site.home.path(), "ca finish"));
+    assert!(code == 2 && text.contains("the next step is `leaseholdd ca add"), "{text}");
+    for step in ["ca add", "ca switch", "ca finish"] {
+        site.apply(step);
+        site.operate("status --wait-healthy");
+        site.answers("clients/web", "web/");
+        assert_ne!(client("bash", &site.path("clients/ci"), "whoami --timeout 2s").0, 0, "{step}");
+    }
+    site.restart(1);
+    fs::copy(site.path("ca/ca.pem"), site.path("old-shop/ca.pem")).unwrap();
+    assert_ne!(client("bash", &site.path("old-shop"), "whoami --timeout 2s").0, 0);
+    let gateway = succeeds(leaseholdd(site.home.path(), "cert show gateway/gateway.pem"));
+    assert!(gateway.contains("grpc.example") && gateway.contains("10.0.0.9"), "{gateway}");
+    assert_ne!(fs::read(site.path("gateway/gateway.pem")).unwrap(), old_gateway);
+    fs::remove_file(site.path(WORKING)).unwrap();
+    assert_eq!(shop.join().unwrap(), (0, String::new()));
+
+    site.apply("cert revoke clients/shop/client.pem --no-apply");
+    site.answers("clients/shop", "revoked");
+}
+
+#[test]
+#[ignore = "slow"]
 fn slow_the_doctor_fails_for_a_revoked_node() {
     let _slot = process::beside_others();
     let mut site = Site::new();
     site.stop(3);
     fs::copy(site.path("ca/crl.pem"), site.path("earlier.pem")).unwrap();
-    site.apply("node revoke 3");
+    site.apply("node revoke 3 --no-apply");
     let remedy = ["revoked", "node renew"];
     Report::of(site.on_node(3, "doctor")).has("certificates", "failure", &remedy);
     // Usually, only the other nodes get the new list.

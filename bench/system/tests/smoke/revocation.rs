@@ -2,9 +2,12 @@
 
 mod agreement;
 mod commands;
+mod lasting;
 mod lists;
 mod policy;
+mod reopen;
 mod slips;
+mod waits;
 
 use std::fs;
 use std::path::PathBuf;

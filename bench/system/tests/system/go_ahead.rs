@@ -177,7 +177,7 @@ fn with_a_list_against_node_2(spec: Spec) -> (Cluster, Keys) {
         fs::rename(keys.path(name), keys.path(&format!("own-{name}"))).expect("renamed");
     }
     keys.make(&["create-node", "--cluster", &spec.name]).expect("made");
-    keys.make(&["revoke", "own-node.pem"]).expect("listed");
+    keys.make(&["revoke", "own-node.pem", "--no-apply"]).expect("listed");
     let permissions = Some(format!("[{CLIENT}]\nlock = ['*']\nadmin = true"));
     let spec = Spec { keys: Some(keys.clone()), permissions, ..spec };
     let mut cluster = Cluster::prepare(spec).expect("directories");

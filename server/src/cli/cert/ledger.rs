@@ -4,17 +4,21 @@
 use std::fs::OpenOptions;
 use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
 use std::io::Write as _;
+use std::net::IpAddr;
 use std::path::Path;
 
 use leasehold_input::pem;
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
 use crate::tls::Signature;
 
-const LEDGER: &str = "ledger";
+pub(in crate::cli) const LEDGER: &str = "ledger";
+const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const END: &str = "-----END CERTIFICATE-----";
 
 /// A certificate that is known to be well-formed.
 #[derive(Clone, PartialEq, Eq)]
@@ -38,6 +42,35 @@ impl Certificate {
 
     pub(super) fn parsed(&self) -> X509Certificate<'_> {
         x509_parser::parse_x509_certificate(&self.0).expect("it was parsed when it was read").1
+    }
+
+    pub(in crate::cli) fn pem(&self) -> String {
+        let lines = self.0.chunks(48).map(|chunk| data_encoding::BASE64.encode(chunk) + "\n");
+        format!("{BEGIN}\n{}{END}\n", lines.collect::<String>())
+    }
+
+    /// Returns the text of a PEM file without this certificate.
+    pub(in crate::cli) fn remove_from(&self, text: &str) -> String {
+        let is_other = |block: &&str| {
+            CertificateDer::from_pem_slice(block.as_bytes()).is_ok_and(|der| der != self.0)
+        };
+        text.split_inclusive(END).filter(is_other).flat_map(|block| [block.trim(), "\n"]).collect()
+    }
+
+    /// Returns the host names and IP addresses that it is for.
+    pub(in crate::cli) fn hosts(&self) -> Vec<String> {
+        let parsed = self.parsed();
+        let names = parsed.subject_alternative_name().ok().flatten();
+        let host = |name: &GeneralName<'_>| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+                address.ok().map(|address| address.to_string())
+            }
+            _ => None,
+        };
+        names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect()
     }
 
     pub(in crate::cli) fn serial(&self) -> String {
@@ -135,7 +168,6 @@ pub(in crate::cli) fn record(dir: &Path, certificate: &str) -> Result<(), String
 
 /// Records the certificate in a file that is about to be replaced, unless it is on record.
 pub(in crate::cli) fn adopt(dir: &Path, file: &Path) -> Result<(), String> {
-    const END: &str = "-----END CERTIFICATE-----";
     // A damaged certificate must not prevent its own replacement.
     let Ok(Some(certificate)) = Certificate::read(file) else { return Ok(()) };
     if Ledger::read(dir)?.certificates.contains(&certificate) {
@@ -143,6 +175,6 @@ pub(in crate::cli) fn adopt(dir: &Path, file: &Path) -> Result<(), String> {
     }
     // The file may have the private key too.
     let text = std::fs::read_to_string(file).unwrap_or_default();
-    let block = text.find("-----BEGIN CERTIFICATE-----").and_then(|at| text[at..].split_once(END));
+    let block = text.find(BEGIN).and_then(|at| text[at..].split_once(END));
     block.map_or(Ok(()), |(block, _)| record(dir, &format!("{block}{END}\n")))
 }

@@ -68,7 +68,15 @@ impl Revoked {
     }
 
     pub(in crate::cli) fn add(&mut self, certificate: &Certificate) {
-        self.serials.entry(certificate.parsed().serial.to_bytes_be()).or_insert_with(now);
+        self.add_serial(certificate.parsed().serial.to_bytes_be());
+    }
+
+    pub(in crate::cli) fn add_serial(&mut self, serial: Vec<u8>) {
+        self.serials.entry(serial).or_insert_with(now);
+    }
+
+    pub(in crate::cli) fn is_empty(&self) -> bool {
+        self.serials.is_empty()
     }
 
     /// Returns the next list in PEM format. It lasts as long as a CA, so nobody has to refresh it.

@@ -1,10 +1,10 @@
 //! Asks and changes the directory's running cluster, by running `leasehold` as its administrator. Only
-//! its exit code and its JSON are read.
+//! its exit code and its JSON are interpreted.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::{env, fs};
 
 use clap::Args;
@@ -79,6 +79,11 @@ struct Member {
 }
 
 impl Members {
+    /// Returns the ids of the members that do not answer.
+    pub(super) fn silent(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(|member| member.edition.is_none()).map(|member| member.node)
+    }
+
     /// Whether the node with this configured id is a member, and its peers accept it.
     pub(super) fn is_connected(&self, id: u64) -> bool {
         let mut connected = self.0.iter().filter(|it| it.edition.is_some()).map(|it| it.node);
@@ -143,15 +148,35 @@ impl Call {
         self.run(dir, &args)
     }
 
+    /// Runs a command whose output is meant for the operator, and returns that.
+    pub(super) fn relay(&self, dir: &Directory, args: &[&str]) -> Result<String, String> {
+        let output = self.output(dir, args, &[])?;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Returns the directory of `ops`, unless the caller's variables stand in for it.
+    fn operator(&self, dir: &Directory) -> Option<PathBuf> {
+        let own = dir.join(CLIENTS).join(OPERATOR);
+        (!self.from_env && own.join("env").exists()).then_some(own)
+    }
+
+    fn output(
+        &self,
+        dir: &Directory,
+        args: &[impl AsRef<OsStr>],
+        flags: &[&str],
+    ) -> Result<Output, String> {
+        let output = program(dir, self.operator(dir).as_deref())?.args(args).args(flags).output();
+        output.map_err(|error| format!("cannot run sh: {error}"))
+    }
+
     pub(super) fn run<T: DeserializeOwned>(
         &self,
         dir: &Directory,
         args: &[impl AsRef<OsStr>],
     ) -> Result<T, CallError> {
-        let own = dir.join(CLIENTS).join(OPERATOR);
-        let own = (!self.from_env && own.join("env").exists()).then_some(own);
-        let output = program(dir, own.as_deref())?.args(args).arg("--json").output();
-        let output = output.map_err(|error| format!("cannot run sh: {error}"))?;
+        let output = self.output(dir, args, &["--json"])?;
         let code = output.status.code();
         // An `env` may print something first.
         let printed = String::from_utf8_lossy(&output.stdout);
@@ -168,7 +193,7 @@ impl Call {
                 String::from_utf8_lossy(&output.stderr).trim().to_owned().into()
             }),
         };
-        if let Some(env) = own.map(|own| own.join("env")) {
+        if let Some(env) = self.operator(dir).map(|own| own.join("env")) {
             let env = env.display();
             let _ = write!(
                 error.why,

@@ -13,6 +13,8 @@ use crate::config::HostPort;
 
 /// The key of an identity's access tokens in the permissions.
 pub(super) const TOKEN_HASHES: &str = "token-sha256";
+/// The rights with which the operator begins.
+pub(super) const OPERATOR_RIGHTS: &str = "lock = [\"*\"]\nforce = [\"*\"]\nadmin = true\n";
 /// All that is written into a client's directory.
 pub(super) const FILES: [&str; 5] = ["env", "ca.pem", "client.pem", "client-key.pem", "token"];
 
@@ -188,5 +190,10 @@ pub(super) fn create_tenant(
     name: &str,
     credential: Credential,
 ) -> Result<String, String> {
-    Ok(format!("\n{}lock = [\"{name}/*\"]\n", create(dir, name, credential)?))
+    Ok(format!("\n{}{}", create(dir, name, credential)?, tenant_rights(name)))
+}
+
+/// Returns the rights with which a tenant begins.
+pub(super) fn tenant_rights(name: &str) -> String {
+    format!("lock = [\"{name}/*\"]\n")
 }

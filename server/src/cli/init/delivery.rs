@@ -4,6 +4,8 @@
 //! only then writes the directory. So a refusal leaves nothing behind, and neither an old copy of the
 //! directory nor a change that was never applied gets into the cluster along with it. Without a policy,
 //! the operator copies files.
+//!
+//! Invariant: a command that revokes succeeds only if the nodes enforce that, or with `--no-apply`.
 
 use std::fmt::Write as _;
 
@@ -13,8 +15,7 @@ use toml::Table;
 
 use super::call::{Applied, Call, CallError, Policy};
 use super::directory::Directory;
-use super::{CA, CLIENTS, OPERATOR, PERMISSIONS, edit, policy, revoke};
-use crate::access;
+use super::{CA, CLIENTS, OPERATOR, PERMISSIONS, edit, policy, revocations, revoke};
 use crate::cli::Failure;
 use crate::cli::cert::{Certificate, Ledger, Revoked};
 use crate::exit::Exit;
@@ -36,12 +37,12 @@ struct Ended {
 /// Whether and how to apply a change.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Applying {
-    /// Apply the change to the running cluster; the default if the cluster has a policy
+    /// Apply the change to the running cluster; the default for revocations, and if the cluster has a policy
     #[arg(long)]
-    pub(super) apply: bool,
-    /// Change only the files
+    apply: bool,
+    /// Change only the files; the nodes do not know of the change until they get it
     #[arg(long, conflicts_with = "apply")]
-    no_apply: bool,
+    pub(super) no_apply: bool,
     /// With 0, let the first edition replace what the nodes enforce, although DIR differs from that
     #[arg(long, value_name = "0", conflicts_with = "no_apply", value_parser = ["0"])]
     #[arg(hide_possible_values = true)]
@@ -84,6 +85,22 @@ pub(super) fn retrying(command: impl Fn() -> Result<String, Failure>) -> Result<
 }
 
 impl Applying {
+    /// Like `open`, for a change that takes a credential away, and so must not be left in the files.
+    pub(super) fn open_to_revoke(&self, dir: &mut Directory) -> Result<Delivery, Failure> {
+        let may_use_files = !policy::is_carried(dir) && !self.apply && !self.no_apply;
+        // A first policy would override the files, and all later changes of them.
+        if may_use_files && self.replace.is_none() && !policy::is_as_init_wrote(dir)? {
+            let policy = self.call.fetch(dir).map_err(with_no_apply)?;
+            if policy.edition == 0 {
+                let why = "the cluster has no access policy, and its access has been managed with \
+                           files. To go on so, add --no-apply, and give every node its files. To let \
+                           the cluster carry a policy, which overrides those files, add --apply";
+                return Err(CallError::from(why.to_owned()).into());
+            }
+        }
+        Self { apply: true, ..self.clone() }.open(dir)
+    }
+
     /// Asks the cluster how a change can reach it.
     pub(super) fn open(&self, dir: &mut Directory) -> Result<Delivery, Failure> {
         let is_carried = policy::is_carried(dir);
@@ -93,7 +110,7 @@ impl Applying {
         let must_apply = self.apply || is_carried;
         let mut policy = match self.call.fetch(dir) {
             Ok(policy) => policy,
-            Err(error) if must_apply || error.has_policy => return Err(error.into()),
+            Err(error) if must_apply || error.has_policy => return Err(with_no_apply(error).into()),
             Err(CallError { why, .. }) => {
                 dir.warning = Some(format!(
                     "only the files were changed; if the cluster has an access policy, it ignores \
@@ -109,9 +126,7 @@ impl Applying {
         } else {
             policy.permissions = policy::common_permissions(dir)?;
             if self.replace.is_none() {
-                let crl = policy::list(dir)?;
-                let proposal = (&*policy.permissions, crl.as_deref());
-                policy::check_equal(dir, &self.call, &policy, proposal, &[])?;
+                policy::check_equal(dir, &self.call, &policy, &policy.permissions, &[])?;
             }
         }
         Ok(Delivery::now(self.call.clone(), policy))
@@ -154,9 +169,7 @@ impl Delivery {
         mut change: impl FnMut(&str, &Table) -> Result<String, String>,
     ) -> Result<(), String> {
         let mut checked = |old: &str| -> Result<String, String> {
-            let new = with_cut_offs(change(old, &edit::parse(old)?)?, old);
-            access::parse(&new).map_err(|problems| problems.join("; "))?;
-            Ok(new)
+            revocations::after_edit(&change(old, &edit::parse(old)?)?, old)
         };
         if let Some(Draft { policy, .. }) = self.draft() {
             let edited = edit::lines(&policy.permissions, &mut checked);
@@ -174,9 +187,7 @@ impl Delivery {
         if let Some(draft) = self.draft() {
             draft.revoked.extend_from_slice(certificates);
         }
-        // Under a policy, a list in a node's files would get around the cluster's checks.
-        let nodes = if matches!(self, Self::Files) { dir.nodes() } else { Vec::new() };
-        revoke::publish(dir, &dir.join(CA), &nodes, certificates)
+        revoke::publish(dir, &dir.join(CA), certificates, Vec::new())
     }
 
     /// Applies the change or says how to, and writes the directory. Returns what to print, which
@@ -277,12 +288,8 @@ impl Draft {
     }
 }
 
-/// Adds the lines `#!certificates-since` that an edit has taken for comments of what it removed.
-fn with_cut_offs(mut new: String, old: &str) -> String {
-    for line in old.lines().map(str::trim).filter(|line| line.starts_with(access::SINCE_LINE)) {
-        if !new.lines().any(|kept| kept.trim() == line) {
-            let _ = writeln!(new, "\n{line}");
-        }
-    }
-    new
+/// Adds the way around a cluster that cannot be asked.
+fn with_no_apply(mut error: CallError) -> CallError {
+    error.why += "\n--no-apply changes only the files";
+    error
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use toml::Value;
@@ -18,8 +18,7 @@ use super::kubernetes::{Namespace, pod_of};
 use super::node::Node;
 use super::nodes::{self, Host};
 use super::{
-    Applying, CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, policy, revoke,
-    set_mode,
+    Applying, CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, revoke, set_mode,
 };
 use crate::access::{NODE_PREFIX, SINCE_LINE};
 use crate::cli::Failure;
@@ -100,7 +99,7 @@ impl Member {
             Self::Revoke { node: Numbered { id, place }, applying } => {
                 // The node may have been removed already.
                 let mut cluster = Cluster::open(place, None)?;
-                let mut delivery = applying.open(&mut cluster.dir)?;
+                let mut delivery = applying.open_to_revoke(&mut cluster.dir)?;
                 let text = cluster.revoke(*id, &mut delivery)?;
                 delivery.finish(&mut cluster.dir, &text, "")
             }
@@ -208,7 +207,6 @@ impl Cluster {
         if model.id.is_some() {
             let differences = self.differences(&model, host, old, profile);
             files = model.files_for(&self.dir, id, host, &differences)?;
-            self.spare_members(&model, &mut files)?;
             for note in differences.notes {
                 let _ = writeln!(text, "check {}: {note}", own.join(CONFIG).display());
             }
@@ -244,26 +242,6 @@ impl Cluster {
             text += &self.stop_step(old);
         }
         Ok(text + &last_steps)
-    }
-
-    /// Release 0.4.0 left revocations that the policy had refused in the nodes' lists. A new node must
-    /// not inherit one that cuts it off from a member; it gets the others from the policy.
-    fn spare_members(
-        &self,
-        model: &Node,
-        files: &mut BTreeMap<PathBuf, String>,
-    ) -> Result<(), String> {
-        let list = files.get_mut(Path::new(cert::CRL)).filter(|_| policy::is_carried(&self.dir));
-        let Some(list) = list else { return Ok(()) };
-        let ledger = Ledger::read(&self.ca)?;
-        let mut inherited = Revoked::new(&ledger);
-        inherited.merge(&model.dir)?;
-        for member in Node::all(&self.dir)? {
-            if member.certificate()?.is_some_and(|own| inherited.contains(&own)) {
-                *list = Revoked::new(&ledger).sign(&self.ca)?;
-            }
-        }
-        Ok(())
     }
 
     /// Fails unless a node on `host` can run beside those that stay.
@@ -403,7 +381,11 @@ impl Cluster {
         let text = delivery.revoke(&mut self.dir, certificates)?;
         let rest = match delivery.draft() {
             Some(draft) => draft.apply(&mut self.dir).map(|it| it.report(&it.differences))?,
-            None => revoke::enable(&mut self.dir)?,
+            None => format!(
+                "{}a node accepts that certificate until it has the new {}\n",
+                revoke::enable(&mut self.dir)?,
+                cert::CRL
+            ),
         };
         Ok(text + &rest)
     }
@@ -450,10 +432,13 @@ impl Cluster {
         }
         let pair = cert::issue_node(&self.ca, node.cluster(), node.id)?;
         self.dir.put(node.dir.join("node.pem"), pair.certificate, 0o640);
-        self.dir.put(node.dir.join("node-key.pem"), pair.key, 0o640);
+        let key = node.dir.join("node-key.pem");
+        self.dir.put(key.clone(), pair.key, cert::NODE_KEY_MODE);
         let text =
             self.dir.reload_step() + &revoke::last_step(&self.dir, &superseded, "afterwards");
-        self.dir.commit().map(|()| text)
+        self.dir.commit()?;
+        // A file that is replaced keeps its mode, with which the service may not be able to read it.
+        set_mode(&key, cert::NODE_KEY_MODE).map(|()| text)
     }
 
     /// Revokes a node's certificates. Returns what to print.

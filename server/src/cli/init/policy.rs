@@ -11,10 +11,11 @@ use clap::Args;
 use sha2::{Digest as _, Sha256};
 
 use super::call::{Call, CallError, Policy};
+use super::client::{OPERATOR_RIGHTS, TOKEN_HASHES, tenant_rights};
 use super::directory::Directory;
-use super::{CA, PERMISSIONS, Place, edit};
+use super::{CA, OPERATOR, PERMISSIONS, Place, edit, revocations, revoke};
 use crate::access;
-use crate::cli::cert::CRL;
+use crate::cli::cert::{CRL, Ledger};
 use crate::cli::{Failure, hex, path_parser};
 
 /// The file with the edition that the directory is based on.
@@ -48,15 +49,20 @@ pub struct Apply {
 impl Apply {
     pub(super) fn run(&self) -> Result<String, Failure> {
         let mut dir = Directory::open(&self.place.dir)?;
-        let text = self.permissions.as_deref().map_or_else(|| common_permissions(&dir), read)?;
+        let text = match &self.permissions {
+            None => common_permissions(&dir)?,
+            Some(file) if self.allow_revival => read(file)?,
+            Some(file) => with_own_revocations(&dir, &read(file)?)?,
+        };
         let policy = self.call.fetch(&dir)?;
         let revival = if self.allow_revival { &["--allow-revival"][..] } else { &[] };
         let based_on = match self.replace {
             Some(edition) => edition,
             None if is_ancestor(&dir, &policy)? => edition(&dir)?,
             None if self.dry_run => policy.edition,
-            None => check_equal(&dir, &self.call, &policy, (&text, None), revival)
-                .map(|()| policy.edition)?,
+            None => {
+                check_equal(&dir, &self.call, &policy, &text, revival).map(|()| policy.edition)?
+            }
         };
         let flags = [revival, if self.dry_run { &["--dry-run"] } else { &[] }].concat();
         let applied = self.call.apply(&dir, based_on, (&text, list(&dir)?.as_deref()), &flags)?;
@@ -87,6 +93,38 @@ fn is_ancestor(dir: &Directory, policy: &Policy) -> Result<bool, String> {
     Ok(is_same && edition <= policy.edition && policy.edition > 0)
 }
 
+/// Which of the directory and the cluster has the later permissions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Newer {
+    /// The directory has all that the policy has, and perhaps more.
+    Directory,
+    Policy,
+    /// Both have changed since a restore.
+    Unknown,
+}
+
+pub(super) fn newer(dir: &Directory, policy: &Policy) -> Result<Newer, String> {
+    let edition = edition(dir)?;
+    if policy.edition == 0 {
+        return Ok(Newer::Directory);
+    }
+    if !is_carried(dir) || edition < policy.edition && is_ancestor(dir, policy)? {
+        return Ok(Newer::Policy);
+    }
+    // The last edition that the directory and the cluster can have in common.
+    let cluster = dir.read(&dir.join(CLUSTER)).unwrap_or_default();
+    let inherited = &policy.inherited_editions;
+    let common = if cluster.contains(&policy.cluster_id) {
+        Some(policy.edition)
+    } else {
+        let own = inherited.iter().find(|(id, _)| cluster.contains(*id)).map(|(_, last)| last);
+        // The directory may be based on an earlier restore of the same backup.
+        own.or_else(|| inherited.values().max()).copied()
+    };
+    let has_all = common == Some(policy.edition) && edition >= policy.edition;
+    Ok(if has_all { Newer::Directory } else { Newer::Unknown })
+}
+
 /// Whether the directory has a `tenant revoke` that the policy lacks. No earlier edition can have one.
 fn has_later_revocation(dir: &Directory, policy: &Policy) -> bool {
     let parse = |text: &str| access::parse(&edit::line_feeds(text)).unwrap_or_default();
@@ -99,19 +137,22 @@ fn has_later_revocation(dir: &Directory, policy: &Policy) -> bool {
     })
 }
 
-/// Fails if these permissions and revocation lists would change what the cluster enforces.
+/// Fails if these permissions would change what the cluster enforces. Further revoked certificates
+/// alone need no confirmation, because an old list can undo nothing.
 pub(super) fn check_equal(
     dir: &Directory,
     call: &Call,
     policy: &Policy,
-    proposal: (&str, Option<&str>),
+    permissions: &str,
     flags: &[&str],
 ) -> Result<(), CallError> {
     let (edition, flags) = (policy.edition, [flags, &["--dry-run"]].concat());
-    let tried = call.apply(dir, edition, proposal, &flags).map_err(|error| error.why)?;
-    if tried.differences.is_empty() {
+    let try_with = |crl| call.apply(dir, edition, (permissions, crl), &flags).map_err(|it| it.why);
+    if try_with(None)?.differences.is_empty() {
         return Ok(());
     }
+    let crl = list(dir)?;
+    let tried = try_with(crl.as_deref())?;
     Err(format!(
         "the directory differs from what the nodes enforce, and may be older or newer; it would make \
          these changes:\n{}\nif it is the newest copy, add --replace {edition}",
@@ -123,6 +164,31 @@ pub(super) fn check_equal(
 /// Whether the directory knows that the cluster has a policy. If not, the cluster may still have one.
 pub(super) fn is_carried(dir: &Directory) -> bool {
     dir.join(EDITION).exists()
+}
+
+/// Whether the permissions have the form that `init` gives them, and nothing is revoked. Otherwise a
+/// cluster without a policy has got its changes of access as files.
+pub(super) fn is_as_init_wrote(dir: &Directory) -> Result<bool, String> {
+    let text = common_permissions(dir)?;
+    let is_plain = |(name, section): (String, toml::Value)| {
+        let mut rights = section.as_table().cloned().unwrap_or_default();
+        let has_several_tokens = rights.remove(TOKEN_HASHES).is_some_and(|hashes| !hashes.is_str());
+        let initial = match name.as_str() {
+            OPERATOR => OPERATOR_RIGHTS.to_owned(),
+            tenant => tenant_rights(tenant),
+        };
+        !has_several_tokens && edit::parse(&initial) == Ok(rights)
+    };
+    Ok(!text.contains('#')
+        && edit::parse(&text)?.into_iter().all(is_plain)
+        && revoke::on_record(dir, &Ledger::read(&dir.join(CA))?)?.is_empty())
+}
+
+/// Returns permissions that also revoke what any node's copy in the directory revokes.
+pub(super) fn with_own_revocations(dir: &Directory, text: &str) -> Result<String, String> {
+    // A damaged copy must not prevent its own replacement.
+    let mut copies = dir.copies(PERMISSIONS).into_iter().flat_map(|copy| access::read(&copy));
+    copies.try_fold(text.to_owned(), |text, own| revocations::join(&text, own.revoked()))
 }
 
 /// Brings the directory's copy up to date, unless it has an unapplied change. Fails if it may have
@@ -153,7 +219,8 @@ pub(super) fn follow(dir: &mut Directory, call: &Call, policy: &Policy) -> Resul
         let show = dir.command("tenant apply --dry-run");
         format!("the directory has other changes, which are not applied; see {show}")
     } else {
-        set_permissions(dir, &policy.permissions);
+        let joined = with_own_revocations(dir, &policy.permissions)?;
+        set_permissions(dir, &joined);
         let replaced = dir.join(REPLACED);
         format!(
             "the directory now has the cluster's permissions; its own are in {}",
@@ -179,7 +246,7 @@ pub(super) fn set_basis(dir: &mut Directory, of: &Policy, edition: u64) {
 }
 
 /// Keeps what it overwrites, which may have changes that were never applied.
-fn set_permissions(dir: &mut Directory, text: &str) {
+pub(super) fn set_permissions(dir: &mut Directory, text: &str) {
     for copy in dir.copies(PERMISSIONS) {
         if let Some(old) = leasehold_input::toml::read(&copy).ok().filter(|old| old != text) {
             let name = format!("permissions-{}.toml", hex(&Sha256::digest(&old)[..4]));

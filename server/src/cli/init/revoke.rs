@@ -1,13 +1,13 @@
 //! Revokes certificates in the lists of the CA and of the nodes' directories.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::client::Credential;
 use super::delivery::retrying;
 use super::directory::{self, Directory};
 use super::node::Node;
-use super::{Applying, CA, CLIENTS, CONFIG, edit};
+use super::{Applying, CA, CLIENTS, CONFIG, edit, policy};
 use crate::cli::Failure;
 use crate::cli::cert::{self, CRL, Certificate, Ledger, Revoked};
 
@@ -43,19 +43,22 @@ fn revoke_one(root: &Path, file_or_serial: &Path, applying: &Applying) -> Result
     }
     let (list, advice) = (ca.join(CRL), advice(&dir, &certificate));
     let list = list.display();
+    if certificate.is_of_gateway() && !applying.no_apply {
+        return Err(format!("{advice}add --no-apply to list it all the same").into());
+    }
     if is_of_init(root) {
-        let mut delivery = applying.open(&mut dir)?;
+        let mut delivery = applying.open_to_revoke(&mut dir)?;
         let text = delivery.revoke(&mut dir, &[certificate])?;
         return delivery.finish(&mut dir, &text, &advice);
     }
-    if applying.apply {
+    if !applying.no_apply {
         return Err(format!(
-            "--apply needs the directory that `init` wrote; leave it out, and give {list} to \
-             `leasehold policy apply --crl`"
+            "applying a revocation needs the directory that `init` wrote; add --no-apply, and give \
+             {list} to `leasehold policy apply --crl`"
         )
         .into());
     }
-    let text = publish(&mut dir, &ca, &[], &[certificate])?;
+    let text = publish(&mut dir, &ca, &[certificate], Vec::new())?;
     dir.commit()?;
     Ok(format!(
         "{text}give {list} to `leasehold policy apply --crl`, or to each node as its tls-crl, and \
@@ -67,7 +70,7 @@ fn revoke_one(root: &Path, file_or_serial: &Path, applying: &Applying) -> Result
 fn advice(dir: &Directory, certificate: &Certificate) -> String {
     if certificate.is_of_gateway() {
         return format!(
-            "warning: this is a gateway's certificate, and its callers do not read the list: they \
+            "this is a gateway's certificate, and its callers do not read the list: they \
              accept it until {}, unless you replace the CA (docs/operate/rotate.md)\n",
             certificate.end().to_datetime().date()
         );
@@ -98,27 +101,33 @@ pub(super) fn last_step(dir: &Directory, superseded: &[Certificate], when: &str)
     // A damaged list must not prevent a renewal.
     let revoked = Ledger::read(&dir.join(CA)).and_then(|ledger| on_record(dir, &ledger)).ok();
     let is_revoked = |it: &Certificate| revoked.as_ref().is_some_and(|list| list.contains(it));
+    let uses_files = !policy::is_carried(dir) && policy::is_as_init_wrote(dir) == Ok(false);
+    let flag = if uses_files { " --no-apply" } else { "" };
     let mut text = String::new();
     for valid in superseded.iter().filter(|it| !is_revoked(it) && it.end() >= cert::now()) {
-        let revoke = dir.command(&format!("cert revoke {}", valid.serial()));
+        let revoke = dir.command(&format!("cert revoke {}{flag}", valid.serial()));
         let _ = writeln!(text, "{when}, revoke the earlier certificate: {revoke}");
     }
     text
 }
 
-/// Adds certificates to the list of the CA in `ca`, and copies it to `nodes`. Returns what to print.
+/// Adds certificates, and further serial numbers, to the list of the CA in `ca` and to the nodes'
+/// copies. Returns what to print.
 pub(super) fn publish(
     dir: &mut Directory,
     ca: &Path,
-    nodes: &[PathBuf],
     certificates: &[Certificate],
+    serials: Vec<Vec<u8>>,
 ) -> Result<String, String> {
     let (mut revoked, mut text) = (Revoked::new(&Ledger::read(ca)?), String::new());
     // All copies count, so that the loss of one revives no certificate.
     let mut copies = vec![(ca.join(CRL), revoked.merge(ca)?, 0o644)];
     for node in dir.nodes() {
         let others = revoked.merge(&node)?;
-        copies.extend(nodes.contains(&node).then(|| (node.join(CRL), others, 0o640)));
+        copies.push((node.join(CRL), others, 0o640));
+    }
+    for serial in serials {
+        revoked.add_serial(serial);
     }
     for certificate in certificates {
         if revoked.contains(certificate) {

@@ -85,29 +85,36 @@ impl Tenant {
     pub fn run(&self) -> Result<String, Failure> {
         retrying(|| match self {
             Self::Add { tenant, token, applying } => {
-                tenant.open(Some(applying))?.add(Credential::new(*token))
+                tenant.open(|dir| applying.open(dir))?.add(Credential::new(*token))
             }
             Self::Apply(apply) => apply.run(),
             Self::List(place) => Ok(list(&mut Directory::open(&place.dir)?)?),
-            Self::Renew(tenant) => Ok(tenant.open(None)?.renew()?),
-            Self::Token { tenant, finish, applying } => {
-                let change = tenant.open(Some(applying))?;
-                if *finish { change.finish_token() } else { change.add_token() }
+            Self::Renew(tenant) => {
+                Ok(tenant.open(|dir| Ok(Delivery::if_reachable(dir)))?.renew()?)
             }
-            Self::Revoke { tenant, applying } => tenant.open(Some(applying))?.revoke(),
-            Self::Remove { tenant, applying } => tenant.open(Some(applying))?.remove(),
+            Self::Token { tenant, finish: false, applying } => {
+                tenant.open(|dir| applying.open(dir))?.add_token()
+            }
+            Self::Token { tenant, finish: true, applying } => {
+                tenant.open(|dir| applying.open_to_revoke(dir))?.finish_token()
+            }
+            Self::Revoke { tenant, applying } => {
+                tenant.open(|dir| applying.open_to_revoke(dir))?.revoke()
+            }
+            Self::Remove { tenant, applying } => {
+                tenant.open(|dir| applying.open_to_revoke(dir))?.remove()
+            }
         })
     }
 }
 
 impl Named {
-    /// `applying` is `None` for a command that does not change the policy.
-    fn open(&self, applying: Option<&Applying>) -> Result<Change<'_>, Failure> {
+    fn open(
+        &self,
+        find_delivery: impl FnOnce(&mut Directory) -> Result<Delivery, Failure>,
+    ) -> Result<Change<'_>, Failure> {
         let mut dir = Directory::open(&self.place.dir)?;
-        let mut delivery = match applying {
-            Some(applying) => applying.open(&mut dir)?,
-            None => Delivery::if_reachable(&mut dir),
-        };
+        let mut delivery = find_delivery(&mut dir)?;
         let (own, ca) = (dir.join(CLIENTS).join(&self.name), dir.join(CA));
         let before = permissions(&dir, &mut delivery)?;
         Ok(Change { name: &self.name, own, ca, before, dir, delivery })
@@ -179,7 +186,8 @@ impl Change<'_> {
         let mut then =
             format!("then give {own} to the tenant; its env uses the new access token\n");
         if overlaps {
-            let finish = self.dir.command(&format!("tenant token {name} --finish"));
+            let flag = if matches!(self.delivery, Delivery::Files) { " --no-apply" } else { "" };
+            let finish = self.dir.command(&format!("tenant token {name} --finish{flag}"));
             let _ = writeln!(then, "when every client has it, run {finish}");
             then += "`leasehold credentials` shows who is still connected with an earlier one\n";
         }
@@ -243,12 +251,14 @@ impl Change<'_> {
 
     fn remove(mut self) -> Result<String, Failure> {
         let (name, text) = (self.name, self.shut_out()?);
+        // An older policy still has the section, and the ledger may lack certificates.
+        let since = format!("\n{}{name} {}\n", access::SINCE_LINE, cert::cut_off());
         self.delivery.edit(&mut self.dir, |old, table| {
             let admins = table.iter().filter(|(_, it)| it.get("admin") == Some(&Value::from(true)));
             if admins.map(|(admin, _)| admin.as_str()).eq([name]) {
                 return Err(format!("[{name}] is the only admin; use `tenant revoke` instead"));
             }
-            edit::remove_section(old, name)
+            Ok(edit::remove_section(old, name)? + &since)
         })?;
         let files = client::FILES.map(|file| self.own.join(file));
         let mut then = String::new();

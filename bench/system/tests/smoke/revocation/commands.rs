@@ -35,16 +35,8 @@ fn slow_a_refused_revocation_does_not_arrive_with_a_later_change() {
 
     // A revocation that was saved on request stays out of other changes, too.
     site.run("node revoke 2 --no-apply --dir prod");
-    // Release 0.4.0 also wrote it into the nodes' lists.
-    site.copy("prod/ca/crl.pem", &format!("prod/{}", site.node(1)));
-    site.copy("prod/ca/crl.pem", &format!("prod/{}", site.node(2)));
-    let port = three_ports();
-    let steps = site.run(&format!("node add 127.0.0.1:{port} --replace 3 --dir prod"));
-    let inherited = site.run(&format!("cert show prod/nodes/127.0.0.1-{port}/crl.pem"));
-    assert_has(&site.run("cert show prod/ca/crl.pem"), " on 2");
-    assert!(!inherited.contains(" on 2"), "it names a date of revocation: {inherited}");
+    let steps = site.run(&format!("node add 127.0.0.1:{} --replace 3 --dir prod", three_ports()));
     assert_has(&steps, "edition 2 ");
-    assert!(!steps.contains("crl.pem"), "{steps}");
     let shown = site.operate("policy show");
     assert_has(&shown, "revoked certificates: 1");
     assert_has(&shown, "node 2 enforces it");
@@ -138,7 +130,7 @@ fn slow_the_first_edition_names_what_an_old_directory_would_undo_whatever_its_da
     let _slot = beside_others();
     let mut site = Site::start(1);
     site.copy("prod", "stale");
-    site.run("tenant remove ci --dir prod");
+    site.run("tenant remove ci --no-apply --dir prod");
     site.run("tenant add reports --dir prod");
     site.install(1, "prod", &["permissions.toml", "crl.pem"], "status_digest");
     let stale = site.path(&format!("stale/{}/permissions.toml", site.node(1)));
@@ -149,10 +141,10 @@ fn slow_the_first_edition_names_what_an_old_directory_would_undo_whatever_its_da
         assert_has(&refusal, "+ ci: access token");
     }
     let of_file = format!("tenant apply --permissions {}", stale.display());
-    site.leaves_nothing("prod", &of_file, NOT_APPLIED, "+ ci: access token");
+    site.leaves_nothing("prod", &of_file, NOT_APPLIED, "- reports: the identity is removed");
+    let confirmed = "tenant add web --apply --replace 0";
+    site.leaves_nothing("stale", confirmed, NOT_APPLIED, "revoked credentials would work again");
     assert!(site.admits("prod/clients/reports") && !site.admits("leaked"));
-    site.run("tenant add web --apply --replace 0 --dir stale");
-    assert!(site.admits("stale/clients/web") && site.admits("leaked"));
 }
 
 #[test]
@@ -160,7 +152,7 @@ fn slow_the_first_edition_names_what_an_old_directory_would_undo_whatever_its_da
 fn slow_a_change_that_was_made_in_the_files_can_become_the_first_edition() {
     let _slot = beside_others();
     let site = Site::start(1);
-    site.run("tenant remove ci --dir prod");
+    site.run("tenant remove ci --no-apply --dir prod");
     assert!(site.admits("leaked"));
     site.leaves_nothing("prod", "tenant apply", NOT_APPLIED, "- ci: the identity is removed");
     site.run("tenant apply --replace 0 --dir prod");
@@ -245,7 +237,7 @@ fn slow_a_restore_without_the_policy_says_so_and_the_directory_brings_it_back() 
     let restore = site.on_host(1, "restore --old-cluster-silent-for=1h --from backup");
     assert_has(&succeeds(restore), "no access policy is restored, so the nodes' own files apply");
     site.revive(1);
-    site.await_health();
+    until("it answers", || site.ask("prod/clients/ops", "policy show").0 == 0);
     site.leaves_nothing("prod", "tenant apply", NOT_APPLIED, "add --replace 0");
     site.run("tenant apply --replace 0 --dir prod");
     assert!(!site.admits("leaked"));

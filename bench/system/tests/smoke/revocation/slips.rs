@@ -18,7 +18,7 @@ const PAIR: [&str; 2] = ["node.pem", "node-key.pem"];
 const AHEAD: &str = "`leaseholdd tenant apply --dir prod` shows what the cluster lacks";
 
 /// Runs `changes` in `prod`, and then restores a backup from before them.
-fn lose(site: &mut Site, changes: &[&str]) {
+pub(super) fn lose(site: &mut Site, changes: &[&str]) {
     site.operate(&format!("backup create {}", site.path("backup").display()));
     for line in changes {
         site.run(&format!("{line} --dir prod"));
@@ -27,7 +27,7 @@ fn lose(site: &mut Site, changes: &[&str]) {
     fs::remove_dir_all(site.path(&format!("hosts/{}/data", site.node(1)))).expect("removed");
     succeeds(site.on_host(1, "restore --old-cluster-silent-for=1h --from backup"));
     site.revive(1);
-    site.await_health();
+    until("it answers", || site.ask("prod/clients/ops", "policy show").0 == 0);
 }
 
 #[test]
@@ -100,11 +100,12 @@ fn slow_a_node_that_is_down_is_revoked_whichever_copy_has_renewed_it() {
         site.run("node renew 3 --dir other");
         site.install(3, "other", &PAIR, "were replaced");
         site.kill(3);
-        site.run("node revoke 3 --dir prod");
         if has_policy {
+            site.run("node revoke 3 --dir prod");
             let apply = "tenant apply --replace 2";
             site.leaves_nothing("other", apply, NOT_APPLIED, "+ node 3: earlier certificates");
         } else {
+            site.run("node revoke 3 --no-apply --dir prod");
             site.install(1, "prod", &["permissions.toml", "crl.pem"], "status_digest");
             // This node finds the revocation at its start.
             site.kill(2);
@@ -134,13 +135,13 @@ fn slow_the_printed_steps_replace_a_leader_without_a_policy() {
     let steps = site.run(&format!("node add 127.0.0.1:{port} --replace 2 --dir prod"));
     site.start_added(port);
     // No other change takes the revocation along.
-    site.run("tenant revoke ci --dir prod");
+    site.run("tenant revoke ci --no-apply --dir prod");
     assert_has(&site.run("cert show prod/ca/crl.pem"), "revoked: nothing");
     let admit = steps.lines().find_map(|line| line.strip_prefix("  leasehold ")).unwrap();
     site.operate(&format!("{admit} --yes --timeout 1m"));
 
     let revoke = steps.split("`leaseholdd ").nth(1).unwrap().split('`').next().unwrap();
-    site.run(revoke);
+    site.run(&format!("{revoke} --no-apply"));
     let serial = revoke.split(' ').nth(2).unwrap();
     assert_has(&site.run(&format!("cert show prod/{}/crl.pem", site.node(4))), serial);
 }
@@ -224,4 +225,8 @@ fn slow_data_that_root_has_left_is_named_with_its_remedy() {
     let mut stranger = as_user("doctor");
     stranger.uid(USER - 1).gid(USER - 1);
     assert!(!ended(stranger).1.contains("chown"));
+
+    succeeds(connected(home.path(), "cert secret"));
+    let (code, text) = ended(as_root("check-config --secret-file secret"));
+    assert!(code == 2 && text.contains("who owns data-dir, cannot read secret"), "{text}");
 }

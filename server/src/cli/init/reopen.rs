@@ -1,0 +1,135 @@
+//! `leaseholdd reopen`: the way back in after a loss of all data, or after a restore.
+//!
+//! Invariant: the cluster is opened only after its nodes refuse all that the directory has revoked.
+
+use clap::Parser;
+
+use super::call::{Call, CallError, Policy};
+use super::directory::Directory;
+use super::kubernetes::Namespace;
+use super::policy::{self, Newer};
+use super::{CA, PERMISSIONS, Place, revocations, revoke};
+use crate::cli::Failure;
+use crate::cli::cert::CRL;
+use crate::exit::Exit;
+use crate::policy::revived_serial;
+
+/// Shows every difference, also those that would be refused, and changes nothing.
+const COMPARE: [&str; 2] = ["--dry-run", "--allow-revival"];
+
+/// Bring back the access policy after a loss or a restore, and then open the cluster
+#[derive(Debug, Parser)]
+#[command(name = "reopen")]
+pub struct Reopen {
+    #[command(flatten)]
+    call: Call,
+    #[command(flatten)]
+    place: Place,
+}
+
+impl Reopen {
+    /// Changes the cluster and the directory, and returns what to print.
+    pub fn run(&self) -> Result<String, Failure> {
+        let mut dir = Directory::open(&self.place.dir)?;
+        let policy = self.call.fetch(&dir)?;
+        let report = if policy.edition == 0 && !policy::is_carried(&dir) {
+            self.check_files(&dir, &policy)?
+        } else {
+            self.bring_back(&mut dir, &policy)?
+        };
+        open(&dir, &self.call, &report, &[])
+    }
+
+    /// Gives the cluster and the directory the newer permissions, and the revocations of both.
+    fn bring_back(&self, dir: &mut Directory, policy: &Policy) -> Result<String, Failure> {
+        let permissions = match policy::newer(dir, policy)? {
+            Newer::Policy => policy::with_own_revocations(dir, &policy.permissions)?,
+            Newer::Directory if policy.edition == 0 => policy::common_permissions(dir)?,
+            newer @ (Newer::Directory | Newer::Unknown) => {
+                let enforced = revocations::parse(&policy.permissions)?;
+                let own = revocations::join(&policy::common_permissions(dir)?, enforced.revoked())?;
+                if newer == Newer::Unknown {
+                    self.check_agrees(dir, policy, &own)?;
+                }
+                own
+            }
+        };
+        // Joins the copies of the list, one of which may be the only one that has a certificate.
+        revoke::publish(dir, &dir.join(CA), &[], Vec::new())?;
+        let crl = policy::list(dir)?;
+        let proposal = (&*permissions, crl.as_deref());
+        let compared = self.call.apply(dir, policy.edition, proposal, &COMPARE)?;
+        let applied = self.call.apply(dir, policy.edition, proposal, &[])?;
+
+        let unlisted = compared.changes.iter().filter_map(|line| revived_serial(line)).collect();
+        let notes = revoke::publish(dir, &dir.join(CA), &[], unlisted)?;
+        policy::set_permissions(dir, &permissions);
+        policy::set_basis(dir, policy, applied.edition);
+        dir.commit()?;
+        Ok(applied.report(&applied.differences) + &notes)
+    }
+
+    /// Only the operator can choose between permissions that have both changed.
+    fn check_agrees(&self, dir: &Directory, policy: &Policy, own: &str) -> Result<(), CallError> {
+        let compared = self.call.apply(dir, policy.edition, (own, None), &COMPARE)?;
+        if compared.differences.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "neither the directory nor the cluster's policy is based on the other; the directory \
+             would make these changes:\n{}\nif it is the newest copy, run {}, and then this command again",
+            compared.differences.join("\n"),
+            dir.command(&format!("tenant apply --replace {}", policy.edition))
+        )
+        .into())
+    }
+
+    /// Fails unless every node's own files refuse all that the directory's do.
+    fn check_files(&self, dir: &Directory, policy: &Policy) -> Result<String, Failure> {
+        if let Some(node) = policy.nodes.silent().next() {
+            let why = format!(
+                "node {node} does not answer, so its files cannot be checked; start it. If it cannot \
+                 return with old files, and the others have the newest, run `leasehold reopen \
+                 --access-is-current`"
+            );
+            return Err(CallError::from(why).into());
+        }
+        let (own, crl) = (policy::common_permissions(dir)?, policy::list(dir)?);
+        let mut lacking = self.call.apply(dir, 0, (&own, crl.as_deref()), &COMPARE)?.differences;
+        // Such a line is about a credential that only the directory accepts.
+        lacking.retain(|line| !line.starts_with('+'));
+        if lacking.is_empty() {
+            return Ok("the nodes' files refuse all that the directory has revoked\n".to_owned());
+        }
+        let step = if let Some(namespace) = Namespace::of(dir) {
+            format!("give the pods their files:\n{}{}", namespace.apply(dir), namespace.roll_out())
+        } else {
+            let files = [dir.copies(PERMISSIONS), dir.copies(CRL)].concat();
+            let lines: Vec<_> =
+                files.iter().map(|file| format!("  {}\n", file.display())).collect();
+            format!("give each node its files, and reload it:\n{}", lines.concat())
+        };
+        let lacking = lacking.join("\n");
+        let why = format!(
+            "the nodes lack changes of the directory:\n{lacking}\n{step}then run this again"
+        );
+        Err(CallError::from(why).into())
+    }
+}
+
+/// Tells the cluster that its access is current. Returns `report`, and what the cluster does next.
+pub(super) fn open(
+    dir: &Directory,
+    call: &Call,
+    report: &str,
+    flags: &[&str],
+) -> Result<String, Failure> {
+    match call.relay(dir, &[&["reopen", "--access-is-current"], flags].concat()) {
+        Ok(said) => Ok(format!("{report}{said}")),
+        Err(why) => {
+            let again = dir.command("reopen");
+            let why = format!("{report}{why}if the cluster is closed, it stays so; run {again}");
+            Err(Failure { exit: Exit::NotApplied, why })
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Keeps revocations in the text of a permissions file. They only grow, so that any two copies can be
+//! joined, whichever is newer.
+
+use std::fmt::Write as _;
+
+use super::client::TOKEN_HASHES;
+use super::edit;
+use crate::access::{self, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE};
+use crate::cli::{cert, hex};
+
+pub(super) fn parse(text: &str) -> Result<Permissions, String> {
+    access::parse(&edit::line_feeds(text)).map_err(|problems| problems.join("; "))
+}
+
+/// Returns the edited text with the revocations of the `old` one, and with a line for each access token
+/// that the edit has taken away.
+pub(super) fn after_edit(edited: &str, old: &str) -> Result<String, String> {
+    let (before, after) = (parse(old)?, parse(edited)?);
+    let mut revoked = before.revoked().clone();
+    let is_gone = |hash: &[u8; 32]| after.identity(&access::Credential::Token(*hash)).is_none();
+    revoked.tokens.extend(before.tokens().map(|(hash, _)| hash).filter(is_gone));
+    join(edited, &revoked)
+}
+
+/// Returns permissions that also revoke `further`. They are unchanged if they do so already.
+pub(super) fn join(text: &str, further: &Revoked) -> Result<String, String> {
+    let own = parse(text)?;
+    edit::lines(text, |text| {
+        let (mut text, mut lines) = (text.to_owned(), String::new());
+        for (name, time) in &further.since {
+            if own.revoked().since.get(name) < Some(time) {
+                let _ = writeln!(lines, "{SINCE_LINE}{name} {}", cert::time_text(*time));
+            }
+        }
+        for hash in further.tokens.difference(&own.revoked().tokens) {
+            let _ = writeln!(lines, "{WITHDRAWN_LINE}{}", hex(hash));
+            // Nodes before 0.11.0 take that line for a comment.
+            if let Some(identity) = own.identity(&access::Credential::Token(*hash)) {
+                text = without_token(&text, &identity.name, &hex(hash))?;
+            }
+        }
+        let gap = if lines.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+        Ok(format!("{text}{gap}{lines}"))
+    })
+}
+
+fn without_token(text: &str, name: &str, hash: &str) -> Result<String, String> {
+    let table = edit::parse(text)?;
+    let mut hashes = edit::strings(table[name].get(TOKEN_HASHES));
+    hashes.retain(|other| !other.eq_ignore_ascii_case(hash));
+    edit::set(text, Some(name), TOKEN_HASHES, (!hashes.is_empty()).then(|| hashes.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_permissions_keep_their_rights_and_revoke_what_either_revokes() {
+        let (leaked, kept) = ("a".repeat(64), "b".repeat(64));
+        let old = format!("[ci]\nlock = ['ci/*']\ntoken-sha256 = ['{leaked}', '{kept}']");
+        let edited = format!(
+            "[ci]\ntoken-sha256 = '{kept}'\ncertificates-since = 2026-01-31T12:00:00Z\n\
+             #!certificates-since node/3 2026-02-01T00:00:00Z\n"
+        );
+        let newer = parse(&after_edit(&edited, &old).unwrap()).unwrap();
+
+        let text = join(&old, newer.revoked()).unwrap();
+        let joined = parse(&text).unwrap();
+        assert_eq!(joined.tokens().map(|(hash, _)| hex(&hash)).collect::<Vec<_>>(), [kept]);
+        assert_eq!(text.matches(&leaked).count(), 1, "no section lists it: {text}");
+        assert_eq!(joined.revoked().since, newer.revoked().since);
+        assert!(joined.named("ci").unwrap().may_lock_something());
+        assert_eq!(join(&text, newer.revoked()).unwrap(), text);
+    }
+}
