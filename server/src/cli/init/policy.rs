@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use super::call::{Call, CallError, Policy};
 use super::client::{OPERATOR_RIGHTS, TOKEN_HASHES, tenant_rights};
 use super::directory::Directory;
-use super::{CA, OPERATOR, PERMISSIONS, Place, edit, revocations, revoke};
+use super::{CA, OPERATOR, PERMISSIONS, Place, edit, reopen, revocations, revoke};
 use crate::access;
 use crate::cli::cert::{CRL, Ledger};
 use crate::cli::{Failure, hex, path_parser};
@@ -66,14 +66,17 @@ impl Apply {
         };
         let flags = [revival, if self.dry_run { &["--dry-run"] } else { &[] }].concat();
         let applied = self.call.apply(&dir, based_on, (&text, list(&dir)?.as_deref()), &flags)?;
-        if !self.dry_run {
-            if self.permissions.is_some() {
-                set_permissions(&mut dir, &text);
-            }
-            set_basis(&mut dir, &policy, applied.edition);
-            dir.commit()?;
+        let report = applied.report(&applied.changes);
+        if self.dry_run {
+            return Ok(report);
         }
-        Ok(applied.report(&applied.changes))
+        if self.permissions.is_some() {
+            set_permissions(&mut dir, &text);
+        }
+        set_basis(&mut dir, &policy, applied.edition);
+        dir.commit()?;
+        // A restored cluster waits for just this.
+        reopen::open(&dir, &self.call, &report, &["--if-restored"])
     }
 }
 
