@@ -135,11 +135,13 @@ fn slow_the_first_edition_names_what_an_old_directory_would_undo_whatever_its_da
     site.install(1, "prod", &["permissions.toml", "crl.pem"], "status_digest");
     let stale = site.path(&format!("stale/{}/permissions.toml", site.node(1)));
     fs::write(&stale, fs::read_to_string(&stale).unwrap() + "# edited just now\n").unwrap();
-    for line in ["tenant add web --apply", "tenant apply"] {
-        let refusal = site.leaves_nothing("stale", line, NOT_APPLIED, "--replace 0");
-        assert_has(&refusal, "- reports: the identity is removed");
+    for line in ["tenant add web --apply", "tenant apply", "tenant apply --replace 0"] {
+        let refusal = site.leaves_nothing("stale", line, NOT_APPLIED, "would work again");
         assert_has(&refusal, "+ ci: access token");
     }
+    let refusal =
+        site.leaves_nothing("stale", "tenant apply --allow-revival", NOT_APPLIED, "--replace 0");
+    assert_has(&refusal, "- reports: the identity is removed");
     let of_file = format!("tenant apply --permissions {}", stale.display());
     site.leaves_nothing("prod", &of_file, NOT_APPLIED, "- reports: the identity is removed");
     let confirmed = "tenant add web --apply --replace 0";
