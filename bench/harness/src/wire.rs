@@ -79,7 +79,9 @@ impl Wire {
         }
         // The nonce for operators' requests arrives before this answer. From then on requests are
         // sent in the order of the calls.
-        wire.call(&Request::Ping, limit)?;
+        if let Reply::Error(error) = wire.call(&Request::Ping, limit)? {
+            return Err(closed(&format!("{}: {}", error.code, error.message)));
+        }
         Ok(wire)
     }
 

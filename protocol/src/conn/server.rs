@@ -103,6 +103,8 @@ impl core::fmt::Debug for Operators {
 pub struct ServerConn {
     operators: Operators,
     label: String,
+    /// See `report_first_ping`.
+    reports_ping: bool,
     cluster: ClusterId,
     phase: Phase,
     decoder: Decoder,
@@ -129,6 +131,7 @@ impl ServerConn {
                 last: RequestId(0),
             },
             label: String::new(),
+            reports_ping: false,
             cluster,
             phase: Phase::AwaitHello,
             decoder: Decoder::new(HELLO_BODY_MAX),
@@ -317,6 +320,12 @@ impl ServerConn {
         }
     }
 
+    /// If the client's first request is a ping, makes that an event, which the driver must answer. That does not
+    /// apply once the client has asked for the nonce that operators need.
+    pub const fn report_first_ping(&mut self) {
+        self.reports_ping = true;
+    }
+
     fn take_request(&mut self, version: u8, mut received: Received) -> Option<ServerEvent> {
         let (id, len) = (received.id, received.len);
         self.extend_deadline();
@@ -331,7 +340,7 @@ impl ServerConn {
             return None;
         }
         match received.request {
-            Ok(Request::Ping) => {
+            Ok(Request::Ping) if !self.reports_ping => {
                 self.send(id, &Reply::Pong).expect("an empty body fits");
                 None
             }
@@ -340,11 +349,13 @@ impl ServerConn {
                 None
             }
             Ok(Request::Challenge) => {
+                self.reports_ping &= !self.operators.must_prove;
                 let nonce = Reply::Nonce(ChallengeReply { nonce: self.operators.nonce });
                 self.send(id, &nonce).expect("a nonce fits");
                 None
             }
             Ok(request) => {
+                self.reports_ping = false;
                 self.in_flight.insert(id);
                 Some(ServerEvent::Request { id, request, len })
             }

@@ -9,7 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::reply::ErrorReply;
+
 use super::grants::Identity;
+use super::{Principal, Remote, audit};
 use crate::admin::ByTenant;
 
 /// How often allowances are refilled, in milliseconds.
@@ -81,6 +85,17 @@ impl Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         self.resize(0);
+    }
+}
+
+impl Principal {
+    /// Records that the client's connection is beyond its quota, and returns the error that ends it.
+    pub fn refuse_connection(&self, remote: &Remote) -> ErrorReply {
+        let (name, max) = (&self.identity.name, self.identity.quota.connections);
+        let why = format!("{name} has as many connections to this node as it may have: {max}");
+        self.identity.count(ByTenant::OverQuota, 1);
+        audit::turned_away(name, Some(&self.credential), remote.address, &why);
+        ErrorReply::new(ErrorCode::QUOTA_REACHED, why)
     }
 }
 

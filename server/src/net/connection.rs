@@ -28,11 +28,11 @@ use rand::Rng;
 
 use self::admission::Admission;
 use self::buffers::Buffers;
-use self::eviction::{Tenancy, Tenants};
+use self::eviction::Activity;
 use self::traffic::Traffic;
 use super::backlog::{Backlog, Reservation};
-use super::guests::{Guest, Guests};
 use super::news::News;
+use super::sockets::{Socket, Sockets};
 use super::watching::Watching;
 use crate::access::{Access, Meter, Pass, Principal, Remote};
 use crate::admin::Distribution;
@@ -104,10 +104,8 @@ pub struct Asked {
 pub(super) struct Connection {
     pub(super) front: Rc<dyn Front>,
     pub(super) conn: RefCell<ServerConn>,
-    /// Its key among all connections of the core.
-    id: u64,
-    guest: Guest,
-    tenancy: Tenancy,
+    socket: Socket,
+    activity: Activity,
     access: Access,
     remote: Remote,
     /// Who the client is, if this node asks. Set before the first request is read.
@@ -143,8 +141,6 @@ pub(super) struct Connection {
 
 impl ReplySink for Connection {
     fn reply(&self, id: u64, reply: &Reply) {
-        let veto = self.veto(reply);
-        let reply = veto.as_ref().unwrap_or(reply);
         self.front.answered(reply);
         self.traffic.count_reply(reply);
         if let Reply::Error(error) = reply
@@ -196,10 +192,13 @@ impl Connection {
             match event {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
+                Some(ServerEvent::Request { id, request: Request::Ping, .. }) => {
+                    self.answer_new_client(id);
+                }
                 Some(ServerEvent::Request { id, mut request, len }) => {
                     self.traffic.count_request(&request);
                     let permitted = self.permit(&mut request);
-                    if let Err(error) = permitted.and_then(|()| self.keep_place_for(&request)) {
+                    if let Err(error) = permitted.and_then(|()| self.find_slot_for(&request)) {
                         self.reply(id.0, &Reply::Error(error));
                         continue;
                     }
@@ -282,20 +281,19 @@ impl Connection {
 /// Limits of the connections of one core.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// Connections that are served.
+    /// Slots for connections.
     pub served: usize,
-    /// Further ones that are refused with an answer, at the same time.
-    pub refused: usize,
+    /// Further sockets, for connections without a slot.
+    pub reserve: usize,
     /// Bytes that all of them buffer together. Their unanswered requests may take as many again.
     pub buffers: usize,
 }
 
 /// All connections of one core.
 pub struct Connections {
+    /// By the ids of their sockets.
     live: RefCell<BTreeMap<u64, Rc<Connection>>>,
-    next: Cell<u64>,
-    guests: Rc<Guests>,
-    tenants: Tenants,
+    sockets: Rc<Sockets>,
     buffers: Buffers,
     requests: Backlog,
     meter: RefCell<Meter>,
@@ -321,9 +319,7 @@ impl Connections {
     ) -> Rc<Self> {
         Rc::new(Self {
             live: RefCell::default(),
-            next: Cell::new(0),
-            guests: Guests::new(limits.served, limits.refused),
-            tenants: Tenants::default(),
+            sockets: Sockets::new(limits.served, limits.reserve),
             buffers: Buffers::new(limits.buffers),
             requests: Backlog::new(limits.buffers),
             meter: RefCell::new(access.load().meter()),
@@ -347,9 +343,9 @@ impl Connections {
         self.len() == 0
     }
 
-    /// Returns the maximum number of open connections.
+    /// Returns the number of slots.
     pub fn max(&self) -> usize {
-        self.guests.max()
+        self.sockets.slots()
     }
 
     /// Returns the number of connections accepted so far.
@@ -357,9 +353,9 @@ impl Connections {
         self.accepted.get()
     }
 
-    /// Gives a new connection a place. Call it when the connection arrives, before any handshake.
-    pub fn arrive<E: Env>(&self) -> Guest {
-        self.guests.arrive(E::Rt::thread_rng().next_u64())
+    /// Makes room for a new connection. Call it when the connection arrives, before any handshake.
+    pub fn arrive<E: Env>(&self) -> Socket {
+        self.sockets.arrive(E::Rt::thread_rng().next_u64())
     }
 
     /// Ends all connections with `code`.
@@ -414,7 +410,7 @@ impl Connections {
             connection.turn();
             connection.report_traffic();
             if !connection.over.get() {
-                connection.review_place(now);
+                connection.review_slot(now);
             }
         }
         next
@@ -434,15 +430,14 @@ impl Connections {
     /// Serves one accepted stream until it ends.
     pub async fn serve<E: Env>(
         self: Rc<Self>,
-        guest: Guest,
+        socket: Socket,
         front: Rc<dyn Front>,
         reader: <E::Net as Net>::Reader,
         writer: <E::Net as Net>::Writer,
         remote: Remote,
         clock: E::Clock,
     ) {
-        let id = self.next.get();
-        self.next.set(id + 1);
+        let id = socket.id();
         self.accepted.set(self.accepted.get() + 1);
         let mut nonce = [0; 32];
         E::Rt::thread_rng().fill_bytes(&mut nonce);
@@ -455,9 +450,8 @@ impl Connections {
         let connection = Rc::new(Connection {
             front,
             conn: RefCell::new(conn),
-            id,
-            guest,
-            tenancy: Tenancy::default(),
+            socket,
+            activity: Activity::default(),
             access: self.access.clone(),
             remote,
             principal: RefCell::default(),
@@ -483,7 +477,7 @@ impl Connections {
         // The writing task ends last, because it sends the remaining replies after reading has
         // ended.
         let reading = E::Rt::spawn(reading);
-        let writer = match E::Rt::select2(connection.guest.replaced(), writing).await {
+        let writer = match E::Rt::select2(connection.socket.replaced(), writing).await {
             openraft_rt::Select2::First(()) => None,
             openraft_rt::Select2::Second(writer) => writer,
         };
@@ -493,7 +487,7 @@ impl Connections {
         // It may have handled what was received before the connection ended.
         connection.unwatch_all();
         connection.report_traffic();
-        // Acquires that still wait keep the connection in memory, but neither its places nor what it was
+        // Acquires that still wait keep the connection in memory, but neither its slot nor what it was
         // to send.
         connection.move_out();
         self.live.borrow_mut().remove(&id);
@@ -505,9 +499,9 @@ impl Connections {
         connection.weigh();
         if let (Some(reader), Some(writer)) = (reader, writer) {
             let finished = E::Net::finish(reader, writer, FINISH_LIMIT);
-            E::Rt::select2(connection.guest.replaced(), finished).await;
+            E::Rt::select2(connection.socket.replaced(), finished).await;
         }
-        connection.guest.ends();
+        connection.socket.forget();
     }
 }
 
@@ -534,7 +528,7 @@ async fn read<E: Env>(
         match read {
             Ok(len) if len > 0 => {
                 let now = clock.now();
-                connection.tenancy.heard_at.set(now);
+                connection.activity.heard_at.set(now);
                 connection.conn.borrow_mut().feed(&buf[..len], now.0);
                 connection.handle_all::<E>().await;
                 if len == buf.len() && connection.all.buffers.have_room() {

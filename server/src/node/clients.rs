@@ -13,7 +13,7 @@ use super::open_files::Place;
 use super::setup::Setup;
 use crate::access::Access;
 use crate::env::give_way;
-use crate::net::{ClosedFront, Connections, Front, Guest};
+use crate::net::{ClosedFront, Connections, Front, Socket};
 
 pub(super) struct Clients<H> {
     pub(super) connections: Rc<Connections>,
@@ -33,17 +33,17 @@ impl<H: Host> Clients<H> {
     }
 
     pub(super) fn serve(self: &Rc<Self>, front: Rc<dyn Front>, socket: H::Socket, place: Place) {
-        let (clients, guest) = (Rc::clone(self), self.connections.arrive::<H::Env>());
+        let (clients, counted) = (Rc::clone(self), self.connections.arrive::<H::Env>());
         drop(Rt::<H>::spawn(async move {
-            clients.serve_one(guest, front, socket).await;
+            clients.serve_one(counted, front, socket).await;
             // The ring closes the descriptor in its next turn.
             give_way::<H::Env>().await;
             drop(place);
         }));
     }
 
-    async fn serve_one(&self, guest: Guest, front: Rc<dyn Front>, socket: H::Socket) {
-        let accepted = Rt::<H>::select2(guest.replaced(), self.host.accept_client(socket)).await;
+    async fn serve_one(&self, counted: Socket, front: Rc<dyn Front>, socket: H::Socket) {
+        let accepted = Rt::<H>::select2(counted.replaced(), self.host.accept_client(socket)).await;
         let Select2::Second(Some(Accepted { stream, remote, refusal })) = accepted else { return };
         // A permissions file says who clients are; some have a token instead of a certificate.
         let is_restricted = self.access.is_restricted();
@@ -56,6 +56,6 @@ impl<H: Host> Clients<H> {
             None => front,
         };
         let (connections, clock) = (Rc::clone(&self.connections), self.host.clock());
-        connections.serve::<H::Env>(guest, front, stream.0, stream.1, remote, clock).await;
+        connections.serve::<H::Env>(counted, front, stream.0, stream.1, remote, clock).await;
     }
 }

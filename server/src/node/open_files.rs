@@ -12,14 +12,16 @@ use crate::config::Config;
 use crate::error::NodeError;
 use crate::net::ConnectionLimits;
 
-/// Reserved for the process: its files, operators, refused clients, and peers during their
-/// handshake.
-const RESERVE: u64 = 320;
+/// Reserved for the process: its files, operators, and peers during their handshake.
+const RESERVE: u64 = 256;
 /// Reserved for each core: its rings, log and snapshots, and peer connections in both directions.
 const RESERVE_PER_CORE: u64 = 96;
-/// How many clients all cores together can refuse with an answer at the same time. More are closed
-/// without one.
-const REFUSED_MAX: usize = 64;
+/// The sockets for connections without a slot, on all cores together: one for every `SLOTS_PER_SPARE` slots,
+/// because more clients then try at the same time, and at least `SPARE_MIN`.
+const SLOTS_PER_SPARE: usize = 16;
+const SPARE_MIN: usize = 64;
+/// With fewer, an administrator and a crowd could not be told apart by their numbers.
+const SPARE_PER_CORE_MIN: usize = 8;
 /// How many connections to the peer port can be in their handshake at the same time, including those
 /// that core 0 has not accepted yet. More are closed; a peer tries again.
 const HANDSHAKES_MAX: usize = 128;
@@ -28,12 +30,10 @@ const HANDSHAKES_MAX: usize = 128;
 /// fit, at most the configured number.
 pub(crate) fn client_connections_max(config: &Config) -> Result<usize, NodeError> {
     let configured = config.process.client_connections_max;
-    let reserve = own_files(config);
-    let limit = raise_limit(reserve + configured as u64);
-    let room = usize::try_from(limit.saturating_sub(reserve)).unwrap_or(usize::MAX);
-    if room == 0 {
-        return Err(NodeError::OpenFiles { limit, needed: reserve + 1 });
-    }
+    let limit = raise_limit(files_for(config, configured));
+    let Some(room) = (1..=configured).rfind(|slots| files_for(config, *slots) <= limit) else {
+        return Err(NodeError::OpenFiles { limit, needed: files_for(config, 1) });
+    };
     if room < configured {
         tracing::warn!(
             "client-connections-max is {configured}, but the limit of {limit} open files leaves room \
@@ -41,28 +41,38 @@ pub(crate) fn client_connections_max(config: &Config) -> Result<usize, NodeError
              client-connections-max"
         );
     }
-    Ok(configured.min(room))
+    Ok(room)
 }
 
 /// Has the kernel make room for all files now, so that no core waits for that while it serves.
 pub(super) fn prepare_for(config: &Config, client_connections: usize) {
-    leasehold_dial::reserve_descriptors(own_files(config) as usize + client_connections);
+    leasehold_dial::reserve_descriptors(files_for(config, client_connections) as usize);
 }
 
-fn own_files(config: &Config) -> u64 {
-    RESERVE + RESERVE_PER_CORE * u64::from(config.process.cores)
+/// Returns how many files a node with this many slots can have open.
+fn files_for(config: &Config, slots: usize) -> u64 {
+    let cores = config.process.cores;
+    RESERVE + RESERVE_PER_CORE * u64::from(cores) + client_sockets(slots, cores as usize) as u64
 }
 
-/// Returns one core's share. So no core can use up the places of the others, however long its refused
-/// clients stay.
+/// Returns how many client sockets a node with this many slots can have open.
+fn client_sockets(slots: usize, cores: usize) -> usize {
+    let ConnectionLimits { served, reserve, .. } = limits_of_core(slots, cores, 0);
+    // A core makes room only for a socket that has reached it, so the cores must never have all of them.
+    let on_their_way = reserve / 4;
+    cores * (served + reserve + on_their_way)
+}
+
+/// Returns one core's share.
 pub(super) fn limits_of_core(
     connections_max: usize,
     cores: usize,
     buffers: u64,
 ) -> ConnectionLimits {
+    let spare = (connections_max / SLOTS_PER_SPARE).max(SPARE_MIN);
     ConnectionLimits {
         served: connections_max.div_ceil(cores),
-        refused: (REFUSED_MAX / cores).max(1),
+        reserve: (spare / cores).max(SPARE_PER_CORE_MIN),
         buffers: buffers as usize,
     }
 }
@@ -79,7 +89,7 @@ fn raise_limit(wanted: u64) -> u64 {
     if setrlimit(Resource::Nofile, limit).is_ok() { raised } else { current }
 }
 
-/// Limits the number of client sockets, including those being refused, or of connections to the
+/// Limits the number of client sockets, or of connections to the
 /// peer port that are not proved yet.
 pub(super) struct Places {
     taken: Arc<()>,
@@ -91,9 +101,9 @@ pub(super) struct Places {
 pub(super) struct Place(#[expect(dead_code, reason = "it is counted")] Arc<()>);
 
 impl Places {
-    /// Places for this many served connections, plus those being refused.
-    pub(super) fn for_clients(served_max: usize) -> Self {
-        Self { taken: Arc::default(), max: served_max + REFUSED_MAX }
+    /// For the client sockets of a node with this many slots.
+    pub(super) fn for_clients(slots: usize, cores: usize) -> Self {
+        Self { taken: Arc::default(), max: client_sockets(slots, cores) }
     }
 
     /// For connections to the peer port until their handshake is over.
@@ -114,8 +124,8 @@ mod tests {
 
     #[test]
     fn a_place_is_free_again_when_its_socket_is_closed() {
-        let places = Places::for_clients(1);
-        let mut taken: Vec<Place> = (0..=REFUSED_MAX).map(|_| places.take().unwrap()).collect();
+        let places = Places::for_handshakes();
+        let mut taken: Vec<Place> = (0..HANDSHAKES_MAX).map(|_| places.take().unwrap()).collect();
         assert!(places.take().is_none());
         taken.pop();
         assert!(places.take().is_some());

@@ -79,7 +79,7 @@ impl<S> Wiring<S> {
             lanes: Lanes(lanes),
             opened: Barrier::new(cores),
             handed_over: Barrier::new(cores),
-            clients: Places::for_clients(setup.limits.connections_max),
+            clients: Places::for_clients(setup.limits.connections_max, cores),
             handshakes: Places::for_handshakes(),
             next_core: AtomicUsize::new(0),
             setup,
@@ -87,8 +87,8 @@ impl<S> Wiring<S> {
         (wiring, ports)
     }
 
-    /// Passes a client's socket to the cores in turn. If there is no place or the core's inbox is
-    /// full, the socket is closed, and the client tries again. For one thread only.
+    /// Passes a client's socket to the cores in turn. If sockets arrive faster than the cores make
+    /// room for them, it is closed, and the client tries again. For one thread only.
     pub fn accept_client(&self, socket: S) {
         let Some(place) = self.clients.take() else { return };
         let core = self.next_core.fetch_add(1, Ordering::Relaxed) % self.posts.len();

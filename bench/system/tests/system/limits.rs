@@ -311,7 +311,7 @@ fn a_watch_that_has_begun_waits_for_room_at_a_node() {
 }
 
 #[test]
-fn a_client_connects_when_a_node_has_room_and_manages_with_one_connection() {
+fn a_client_locks_when_a_node_has_room_and_manages_with_one_slot() {
     const PLACES: u64 = 4;
     let _slot = process::beside_others();
     let cluster = Cluster::start(single().flag("client-connections-max", PLACES));
@@ -320,17 +320,15 @@ fn a_client_connects_when_a_node_has_room_and_manages_with_one_connection() {
         (0..PLACES).map(|_| bare::occupy(bare::connect(cluster.endpoint(1)))).collect();
     runtime::on_this_thread().block_on(async {
         let before = accepted(&cluster);
-        let connecting = tokio::spawn(Client::with_config(config(&cluster)));
+        let (client, session) = connect(&cluster).await;
+        let locking = tokio::spawn(session.lock("k").into_future());
         run_until("it tries again", || accepted(&cluster) >= before + 3).await;
-        assert!(!connecting.is_finished());
+        assert!(!locking.is_finished());
         others.pop();
-        let client = connecting.await.expect("no panic").expect("connected");
+        let guard = locking.await.expect("no panic").expect("free");
 
-        // Renewals and releases would have a connection of their own.
-        let session = client.session(Duration::from_secs(10)).expect("in range");
-        let guard = session.lock("k").await.expect("free");
-        let renewals = client.metrics().renewals;
-        run_until("a renewal", || client.metrics().renewals > renewals).await;
+        // Renewals and releases would have a slot of their own.
+        guard.renew().await.expect("held");
 
         // A watch needs one.
         let mut watch = client.watch(WatchTarget::key("k"), WatchFrom::State).expect("a key");

@@ -278,6 +278,7 @@ fn a_crowd_keeps_its_locks_when_the_leader_dies() {
 #[test]
 fn silent_connections_keep_no_client_out() {
     const PLACES: usize = 1000;
+    const RESERVE: usize = 64;
     const STRANGERS: usize = 3000;
     /// Places that may be free, or a client's.
     const FEW: usize = 10;
@@ -308,7 +309,7 @@ fn silent_connections_keep_no_client_out() {
             strangers.clear();
             strangers.extend((0..STRANGERS).map(connect));
             let open = || strangers.iter().filter(is_open).count();
-            until("the others are closed", || open() <= PLACES);
+            until("the others are closed", || open() <= PLACES + RESERVE);
             // Otherwise their time was over before the node had looked at all of them.
             open() >= PLACES - FEW
         });

@@ -3,7 +3,6 @@
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
-use leasehold_protocol::ids::ClusterId;
 use leasehold_protocol::reply::ErrorReply;
 use leasehold_protocol::request::ClientHello;
 
@@ -34,10 +33,6 @@ impl Admission {
         }
     }
 
-    pub(super) fn is_admitted(&self) -> bool {
-        self.local.get().is_some()
-    }
-
     /// Returns the number of the client's identity.
     pub(super) fn identity(&self) -> u64 {
         self.local.get().map_or(0, |local| local.identity)
@@ -54,11 +49,9 @@ impl Admission {
 }
 
 impl Connection {
-    /// Finds out who the client is, and whether there is room for it.
+    /// Finds out who the client is.
     pub(super) fn admit(&self, hello: &ClientHello) -> Result<(), ErrorReply> {
-        let is_first = hello.cluster == ClusterId::UNKNOWN;
-        let arrival = if is_first { Arrival::First } else { Arrival::Return };
-        let principal = self.access.identify_as(&self.remote, &hello.auth, arrival)?;
+        let principal = self.access.identify_as(&self.remote, &hello.auth, Arrival::Return)?;
         let credential = principal.as_ref().map(|principal| principal.credential.clone());
         if credential.is_some() || self.remote.certificate.is_some() {
             let shown = Arc::new(Shown { credential, remote: self.remote.clone() });
@@ -73,10 +66,11 @@ impl Connection {
         let identity = principal.as_ref().map_or("", |principal| &principal.identity.name);
         self.admission
             .local
-            .get_or_init(|| Arc::new(Local::new(number_of(identity), self.guest.id())));
+            .get_or_init(|| Arc::new(Local::new(number_of(identity), self.socket.id())));
         self.traffic.identity.get_or_init(|| identity.into());
         self.principal.replace(principal);
-        self.move_in(arrival)
+        self.move_in(hello.cluster);
+        Ok(())
     }
 
     /// Checks the client again if access has changed. Called before its requests are read.

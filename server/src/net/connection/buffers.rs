@@ -70,7 +70,7 @@ impl Connection {
         self.reading.set(0);
         self.writing.set(0);
         self.update_weight();
-        self.guest.replace();
+        self.socket.replace();
         self.end();
     }
 }

@@ -358,7 +358,8 @@ fn a_crowd_beyond_the_limit_of_open_files_harms_nobody() {
     let mut attached = bare::occupy(bare::connect(addr));
     let (mut served, mut refused) = (Vec::new(), 0);
     while refused < REFUSED {
-        match Wire::connect(addr, LIMIT) {
+        let ask = |mut wire: Wire| wire.call(&bare::list("k"), LIMIT).map(|_| wire);
+        match Wire::connect(addr, LIMIT).and_then(ask) {
             Ok(wire) => served.push(bare::occupy(wire)),
             Err(error) => {
                 assert_ne!(error.kind(), ErrorKind::TimedOut, "neither served nor refused");
@@ -383,5 +384,5 @@ fn a_crowd_beyond_the_limit_of_open_files_harms_nobody() {
     assert_eq!(log.matches("too many client connections").count(), 1, "{log}");
     println!("{} connections were served beside the first, {refused} refused", served.len());
     drop(served);
-    until("there is room again", || Wire::connect(addr, LIMIT).is_ok());
+    until("there is room again", || bare::connect(addr).call(&bare::list("k"), LIMIT).is_ok());
 }
