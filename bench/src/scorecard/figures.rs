@@ -28,6 +28,8 @@ pub(super) struct Figures {
     pub(super) errors: f64,
     /// The locks that living holders have lost.
     pub(super) lost: f64,
+    /// How long a new client of an administrator needs for its first answer, at the end of the run.
+    pub(super) admin_ms: f64,
 }
 
 impl Figures {
@@ -39,10 +41,16 @@ impl Figures {
         recovery_ms: f64::INFINITY,
         errors: f64::INFINITY,
         lost: f64::INFINITY,
+        admin_ms: f64::INFINITY,
     };
 
     /// `after` is the time from the event to the end of the run, counted from its start.
-    pub(super) fn of(light: &Report, crowd: &Report, after: &Range<Duration>) -> Self {
+    pub(super) fn of(
+        light: &Report,
+        crowd: &Report,
+        after: &Range<Duration>,
+        admin: Duration,
+    ) -> Self {
         let mut latencies = Latencies::default();
         light.latencies.iter().for_each(|latency| latencies.record(latency.as_nanos() as u64));
         let summary = latencies.summary();
@@ -56,7 +64,15 @@ impl Figures {
             recovery_ms: recovery.as_millis() as f64,
             errors: (light.errors + crowd.errors) as f64,
             lost: (light.lost + crowd.lost) as f64,
+            admin_ms: admin.as_secs_f64() * 1e3,
         }
+    }
+
+    /// Adds the report of a program that belongs to the event. The event lasts as long as its timed call.
+    pub(super) fn add_visitor(&mut self, visitor: &Report) {
+        self.errors += visitor.errors as f64;
+        let longest_call = visitor.latencies.iter().max().copied().unwrap_or_default();
+        self.recovery_ms = self.recovery_ms.max(longest_call.as_millis() as f64);
     }
 }
 
@@ -90,11 +106,12 @@ pub(super) enum Figure {
     Recovery,
     Errors,
     Lost,
+    Admin,
 }
 
 impl Figure {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Rate, Self::P50, Self::P99, Self::Recovery, Self::Errors, Self::Lost];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Rate, Self::P50, Self::P99, Self::Recovery, Self::Errors, Self::Lost, Self::Admin];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -104,6 +121,7 @@ impl Figure {
             Self::Recovery => "recovery, ms",
             Self::Errors => "errors",
             Self::Lost => "lost locks",
+            Self::Admin => "administrator, ms",
         }
     }
 
@@ -115,6 +133,7 @@ impl Figure {
             Self::Recovery => figures.recovery_ms,
             Self::Errors => figures.errors,
             Self::Lost => figures.lost,
+            Self::Admin => figures.admin_ms,
         }
     }
 
@@ -123,7 +142,7 @@ impl Figure {
         match self {
             Self::Rate => 1.2,
             Self::P50 | Self::Recovery => 1.5,
-            Self::P99 | Self::Errors | Self::Lost => 2.0,
+            Self::P99 | Self::Errors | Self::Lost | Self::Admin => 2.0,
         }
     }
 
@@ -133,7 +152,7 @@ impl Figure {
             Self::Rate | Self::Errors | Self::Lost => 0.0,
             Self::P50 => 1.0,
             Self::P99 => 10.0,
-            Self::Recovery => 300.0,
+            Self::Recovery | Self::Admin => 300.0,
         }
     }
 

@@ -232,6 +232,7 @@ mod tests {
         recovery_ms: 0.0,
         errors: 0.0,
         lost: 0.0,
+        admin_ms: 5.0,
     };
     const SLOW: Figures = Figures { rate: 700.0, ..USUAL };
     const VERY_SLOW: Figures = Figures { rate: 300.0, ..USUAL };

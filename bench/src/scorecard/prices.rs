@@ -18,43 +18,8 @@ pub(super) struct Price {
     pub(super) reason: &'static str,
 }
 
-pub(super) const ALL: &[Price] = &[
-    Price {
-        since_minor: 9,
-        scenarios: &["tasks"],
-        figure: Figure::Rate,
-        factor: 2.2,
-        reason: "a busy connection gives way to the others, so its entries are smaller",
-    },
-    Price {
-        since_minor: 9,
-        scenarios: &["tasks/mass-death", "processes/mass-death"],
-        figure: Figure::Recovery,
-        factor: f64::INFINITY,
-        reason: "while a shard is saturated, expiries take up to half of it, so that they keep up",
-    },
-    Price {
-        since_minor: 9,
-        scenarios: &["tls/processes"],
-        figure: Figure::Rate,
-        factor: 1.8,
-        reason: "short commits answer fewer commands in each TLS record",
-    },
-    Price {
-        since_minor: 9,
-        scenarios: &["tls/holders/restart"],
-        figure: Figure::Lost,
-        factor: f64::INFINITY,
-        reason: "a node gathers entropy when it starts, and the key exchange is post-quantum",
-    },
-    Price {
-        since_minor: 10,
-        scenarios: &["tenants/burst"],
-        figure: Figure::Errors,
-        factor: f64::INFINITY,
-        reason: "a full node refuses newcomers instead of closing connections that are in use",
-    },
-];
+/// Only those since the last release, which is the baseline.
+pub(super) const ALL: &[Price] = &[];
 
 impl Price {
     pub(super) fn covers(&self, new: &Figures, old: &Figures) -> bool {

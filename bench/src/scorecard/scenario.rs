@@ -17,6 +17,8 @@ const AFTER_EVENT: Duration = Duration::from_millis(2_200);
 /// A fight for connections takes seconds: a connection becomes idle only after two, and a refused client pauses for
 /// longer if its TTL allows that.
 const FIGHT_TTL: Duration = Duration::from_secs(3);
+/// Longer than the TTL of the sessions that are closed.
+const AFTER_LARGE_CLOSE: Duration = Duration::from_secs(6);
 
 /// The scenarios that have ever shown a fault. Every usual run has them.
 const KNOWN: &[&str] = &[
@@ -34,6 +36,15 @@ const KNOWN: &[&str] = &[
     "tls/busy/restart",
     // A close waited among the expiries.
     "links-2ms/contended/mass-death",
+    // Probes waited behind the entries, so a full link widened the window.
+    "links-100mbit/values/none",
+    "links-10mbit/values/none",
+    // The closes had only their process's share, and the sessions ran out meanwhile.
+    "links-2ms/processes/large-close",
+    // The larger tenant took the places of returning holders.
+    "tenants/few-holders/full-restart",
+    // Holders left no socket for an administrator's hello.
+    "full-nodes/few-holders/leader-dies",
 ];
 
 /// Where and how three nodes run. Unless it says otherwise: on loopback, in memory, with default settings.
@@ -52,6 +63,24 @@ pub(super) enum Setting {
     FastFailover,
     /// The crowd is one tenant and everybody else another, and few connections are left.
     Tenants,
+    /// Each node sends at most 100 Mbit/s to the others.
+    #[value(name = "links-100mbit")]
+    Links100Mbit,
+    #[value(name = "links-10mbit")]
+    Links10Mbit,
+    /// Like `tenants`, but the other tenant's holders fill all three nodes.
+    FullNodes,
+}
+
+impl Setting {
+    pub(super) const fn has_tenants(self) -> bool {
+        matches!(self, Self::Tenants | Self::FullNodes)
+    }
+
+    /// A general value makes sense with all other general ones. `Scenario::makes_sense` knows the rest.
+    const fn is_general(self) -> bool {
+        !matches!(self, Self::Links100Mbit | Self::Links10Mbit | Self::FullNodes)
+    }
 }
 
 /// The program beside the light user.
@@ -62,9 +91,15 @@ pub(super) enum Crowd {
     Holders,
     Busy,
     Contended,
+    Values,
+    FewHolders,
 }
 
 impl Crowd {
+    const fn is_general(self) -> bool {
+        !matches!(self, Self::FewHolders)
+    }
+
     pub(super) const fn role(self) -> Role {
         match self {
             Self::Tasks => Role::Tasks,
@@ -72,6 +107,8 @@ impl Crowd {
             Self::Holders => Role::Holders,
             Self::Busy => Role::Busy,
             Self::Contended => Role::Contended,
+            Self::Values => Role::Values,
+            Self::FewHolders => Role::FewHolders,
         }
     }
 }
@@ -93,9 +130,17 @@ pub(super) enum Event {
     MassDeath,
     /// Many new clients arrive.
     Burst,
+    /// A process with many locks closes its client.
+    LargeClose,
+    /// A burst has filled the node, which then restarts.
+    FullRestart,
 }
 
 impl Event {
+    const fn is_general(self) -> bool {
+        !matches!(self, Self::LargeClose | Self::FullRestart)
+    }
+
     pub(super) const fn needs_three_nodes(self) -> bool {
         matches!(self, Self::LeaderMoves | Self::LeaderDies | Self::FollowerStops)
     }
@@ -117,8 +162,9 @@ fn names<T: ValueEnum>() -> Vec<String> {
     T::value_variants().iter().map(name_of).collect()
 }
 
-fn shuffled<T: ValueEnum>(random: &mut SmallRng) -> Vec<T> {
+fn shuffled<T: ValueEnum + Copy>(is_general: fn(T) -> bool, random: &mut SmallRng) -> Vec<T> {
     let mut values = T::value_variants().to_vec();
+    values.retain(|value| is_general(*value));
     values.shuffle(random);
     values
 }
@@ -135,7 +181,26 @@ impl Scenario {
                 }));
             }
         }
+        all.retain(|scenario| scenario.makes_sense());
         all
+    }
+
+    const fn is_general(self) -> bool {
+        self.setting.is_general() && self.crowd.is_general() && self.event.is_general()
+    }
+
+    fn makes_sense(self) -> bool {
+        let Self { setting, crowd, event } = self;
+        let is_job = matches!(crowd, Crowd::Tasks | Crowd::Processes | Crowd::Values);
+        match (setting, event) {
+            (Setting::Links100Mbit | Setting::Links10Mbit, _) => {
+                is_job && (event == Event::None || event.needs_three_nodes())
+            }
+            (Setting::FullNodes, _) => crowd == Crowd::FewHolders && event == Event::LeaderDies,
+            (_, Event::LargeClose) => is_job,
+            (_, Event::FullRestart) => setting == Setting::Tenants && crowd == Crowd::FewHolders,
+            _ => self.is_general(),
+        }
     }
 
     /// Returns the scenarios that any of the filters selects.
@@ -145,15 +210,15 @@ impl Scenario {
         all
     }
 
-    /// Returns the `KNOWN` scenarios, and then a choice in which each pair of values meets.
+    /// Returns the `KNOWN` scenarios, and then a choice in which each pair of general values meets.
     pub(super) fn usual(seed: u64) -> Vec<Self> {
         let known = KNOWN.iter().map(|name| name.parse().expect("a valid filter"));
         let mut chosen = Self::matching(&known.collect::<Vec<_>>());
         let random = &mut SmallRng::seed_from_u64(seed);
-        let crowds = shuffled::<Crowd>(random);
-        let events = shuffled::<Event>(random);
+        let crowds = shuffled(Crowd::is_general, random);
+        let events = shuffled(Event::is_general, random);
         // Each setting meets each event once. The crowds rotate along both, and are fewer than either.
-        for (row, setting) in shuffled::<Setting>(random).into_iter().enumerate() {
+        for (row, setting) in shuffled(Setting::is_general, random).into_iter().enumerate() {
             for (column, &event) in events.iter().enumerate() {
                 let scenario =
                     Self { setting, crowd: crowds[(row + column) % crowds.len()], event };
@@ -184,11 +249,23 @@ impl Scenario {
 
     /// Returns for how long a run goes on after its event.
     pub(super) fn time_after_event(self) -> Duration {
-        if self.is_fight_for_connections() { 2 * FIGHT_TTL } else { AFTER_EVENT }
+        if self.is_fight_for_connections() {
+            return 2 * FIGHT_TTL;
+        }
+        if self.event == Event::LargeClose { AFTER_LARGE_CLOSE } else { AFTER_EVENT }
+    }
+
+    /// Returns the clients that fill the nodes before the measurement begins.
+    pub(super) const fn flood(self) -> Option<Role> {
+        match (self.setting, self.event) {
+            (Setting::FullNodes, _) => Some(Role::Settlers),
+            (_, Event::FullRestart) => Some(Role::Flood),
+            _ => None,
+        }
     }
 
     fn is_fight_for_connections(self) -> bool {
-        self.setting == Setting::Tenants && self.event == Event::Burst
+        self.flood().is_some() || (self.setting == Setting::Tenants && self.event == Event::Burst)
     }
 
     fn values(self) -> [String; 3] {
@@ -248,11 +325,11 @@ mod tests {
             let values = scenario.values();
             [[0, 1], [0, 2], [1, 2]].map(|pair| pair.map(|index| values[index].clone()))
         };
-        scenarios.iter().flat_map(pairs_of).collect()
+        scenarios.iter().filter(|scenario| scenario.is_general()).flat_map(pairs_of).collect()
     }
 
     #[test]
-    fn a_usual_run_has_each_pair_of_values_and_each_known_scenario() {
+    fn a_usual_run_has_each_pair_of_general_values_and_each_known_scenario() {
         for seed in 0..5 {
             let usual = Scenario::usual(seed);
             assert_eq!(pairs(&usual), pairs(&Scenario::all()));
@@ -266,8 +343,8 @@ mod tests {
     #[test]
     fn a_filter_names_values_in_any_order_and_must_select_something() {
         let count = |text: &str| text.parse().map(|filter| Scenario::matching(&[filter]).len());
-        assert_eq!(["tls", "burst/tls", "tls/busy/none"].map(count), [Ok(40), Ok(5), Ok(1)]);
-        for wrong in ["", "tsl", "tls/loopback"] {
+        assert_eq!(["tls", "burst/tls", "tls/busy/none"].map(count), [Ok(51), Ok(6), Ok(1)]);
+        for wrong in ["", "tsl", "tls/loopback", "full-nodes/burst"] {
             assert!(count(wrong).unwrap_err().contains("links-20ms"), "{wrong}");
         }
     }

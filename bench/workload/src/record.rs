@@ -37,6 +37,10 @@ pub(crate) fn begin() {
     record.kept.retain(|guard| !is_lost(guard));
 }
 
+pub(crate) fn has_begun() -> bool {
+    record().began.is_some()
+}
+
 /// Keeps a lock until the program ends.
 pub(crate) fn keep(guard: Guard) {
     record().kept.push(guard);

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold::{Client, Config, Error, Session};
+use leasehold::{Client, Config, Error, Guard, Session};
 use leasehold_workload::{Plan, Role};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -17,6 +17,12 @@ const USUAL_TTL: Duration = Duration::from_secs(15);
 const KEPT_TTL: Duration = Duration::from_secs(2);
 const DOOMED_TTL: Duration = Duration::from_secs(1);
 const DOOMED_SESSIONS: usize = 10_000;
+const CLOSER_TTL: Duration = Duration::from_secs(5);
+const CLOSER_SESSIONS: usize = 100;
+const CLOSER_LOCKS_PER_SESSION: usize = 500;
+/// Longer than a run.
+const CLOSER_LOCK_DELAY: Duration = Duration::from_secs(20);
+const LARGE_VALUE: &[u8] = &[7; 4_096];
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 const LIGHT_INTERVAL: Duration = Duration::from_millis(4);
 /// One in so many of the light user's locks has a session of its own, whose close is the timed call.
@@ -40,15 +46,20 @@ struct User {
 
 /// Returns when the whole load runs.
 pub(crate) async fn start(Plan { role, shortest_ttl }: Plan) -> Result<(), Error> {
-    if role == Role::Newcomers {
-        tokio::spawn(let_newcomers_arrive());
+    if matches!(role, Role::Newcomers | Role::Flood | Role::Settlers) {
+        tokio::spawn(let_newcomers_arrive(role));
         return Ok(());
     }
     let users = connect_all(role).await?;
     if role == Role::Doomed {
         return users[0].open_doomed_sessions().await;
     }
-    let is_short = matches!(role, Role::Light | Role::Holders);
+    if role == Role::Closer {
+        let guards = users[0].take_locks_to_close().await?;
+        tokio::spawn(users[0].close_when_measured(guards));
+        return Ok(());
+    }
+    let is_short = matches!(role, Role::Light | Role::Holders | Role::FewHolders);
     let kept_ttl = if is_short { shortest_ttl } else { KEPT_TTL };
     let mut keeping = JoinSet::new();
     for user in &users {
@@ -80,8 +91,9 @@ async fn connect_all(role: Role) -> Result<Vec<User>, Error> {
 
 impl User {
     async fn connect(role: Role, number: usize) -> Result<Self, Error> {
+        let program = if role == Role::Closer { Role::Processes } else { role };
         // As the default label of a process: PROGRAM@HOST:PROCESS-ID.
-        let config = Config::from_env()?.label(format!("{role:?}@host:{number}"));
+        let config = Config::from_env()?.label(format!("{program:?}@{role:?}-host:{number}"));
         let client = Box::leak(Box::new(Client::with_config(config).await?));
         Ok(Self { role, number, client })
     }
@@ -95,14 +107,22 @@ impl User {
         let session = self.client.session(USUAL_TTL)?;
         let own_keys = |tasks: usize| (0..tasks).map(|task| self.key(task)).collect();
         let keys = match self.role {
-            Role::Tasks => own_keys(1_000),
+            Role::Tasks | Role::Values => own_keys(1_000),
             Role::Processes => own_keys(20),
             Role::Busy => own_keys(1),
             Role::Contended => vec![format!("contended/{}", self.number % CONTENDED_KEYS)],
-            Role::Light | Role::Holders | Role::Doomed | Role::Newcomers => Vec::new(),
+            Role::Light
+            | Role::Holders
+            | Role::FewHolders
+            | Role::Doomed
+            | Role::Closer
+            | Role::Newcomers
+            | Role::Flood
+            | Role::Settlers => Vec::new(),
         };
+        let value = if self.role == Role::Values { LARGE_VALUE } else { &[] };
         for key in keys {
-            tokio::spawn(lock_in_a_loop(session.clone(), key));
+            tokio::spawn(lock_in_a_loop(session.clone(), key, value));
         }
         if self.role == Role::Light {
             tokio::spawn(self.lock_at_intervals(session));
@@ -130,15 +150,51 @@ impl User {
     async fn lock_now_and_then(self) -> Result<(), Error> {
         let session = self.client.session(USUAL_TTL)?;
         loop {
-            count(&lock_once(&session, &self.key(0)).await);
+            count(&lock_once(&session, &self.key(0), &[]).await);
             sleep(NEWCOMER_PAUSE).await;
         }
+    }
+
+    async fn settle(self) -> Result<(), Error> {
+        let session = self.client.session(USUAL_TTL)?;
+        let _guard = session.lock(self.key(0)).patient().await?;
+        std::future::pending().await
     }
 
     async fn time_a_close(self, key: String) -> Result<(), Error> {
         let session = self.client.session(USUAL_TTL)?;
         let _guard = session.lock(key).await?;
         record::timed(session.close()).await
+    }
+
+    async fn take_locks_to_close(self) -> Result<Vec<Guard>, Error> {
+        let mut guards = Vec::new();
+        for number in 0..CLOSER_SESSIONS {
+            let session = self.client.session(CLOSER_TTL)?;
+            let lock = |lock| {
+                let request = session.lock(self.key(format_args!("{number}/{lock}")));
+                request.lock_delay(CLOSER_LOCK_DELAY).into_future()
+            };
+            let locking: JoinSet<_> = (0..CLOSER_LOCKS_PER_SESSION).map(lock).collect();
+            for guard in locking.join_all().await {
+                guards.push(guard?);
+            }
+        }
+        Ok(guards)
+    }
+
+    /// Takes the guards, because dropping them earlier would release their locks one by one.
+    async fn close_when_measured(self, _guards: Vec<Guard>) -> Result<(), Error> {
+        while !record::has_begun() {
+            sleep(LIGHT_INTERVAL).await;
+        }
+        count(&record::timed(self.client.clone().close()).await);
+        let session = self.client.session(USUAL_TTL)?;
+        for number in 0..CLOSER_SESSIONS {
+            let request = session.lock(self.key(format_args!("{number}/0"))).no_wait();
+            tokio::spawn(async { count(&request.await.map(drop)) });
+        }
+        std::future::pending().await
     }
 
     async fn open_doomed_sessions(self) -> Result<(), Error> {
@@ -160,13 +216,13 @@ async fn time_an_acquire(session: Session, key: String) -> Result<(), Error> {
     record::timed(session.lock(key)).await?.release().await
 }
 
-async fn lock_once(session: &Session, key: &str) -> Result<(), Error> {
-    session.lock(key).await?.release().await
+async fn lock_once(session: &Session, key: &str, value: &[u8]) -> Result<(), Error> {
+    session.lock(key).value(value).await?.release().await
 }
 
-async fn lock_in_a_loop(session: Session, key: String) {
+async fn lock_in_a_loop(session: Session, key: String, value: &[u8]) {
     loop {
-        let result = lock_once(&session, &key).await;
+        let result = lock_once(&session, &key, value).await;
         count(&result);
         if result.is_err() {
             sleep(PAUSE_AFTER_ERROR).await;
@@ -184,13 +240,14 @@ async fn compute() {
     }
 }
 
-async fn let_newcomers_arrive() {
+async fn let_newcomers_arrive(role: Role) {
     let mut ticks = interval(NEWCOMER_INTERVAL);
-    for number in 0..Role::Newcomers.clients() {
+    for number in 0..role.clients() {
         ticks.tick().await;
         tokio::spawn(async move {
             loop {
-                match timeout(NEWCOMER_PAUSE, User::connect(Role::Newcomers, number)).await {
+                match timeout(NEWCOMER_PAUSE, User::connect(role, number)).await {
+                    Ok(Ok(user)) if role == Role::Settlers => count(&user.settle().await),
                     Ok(Ok(user)) => count(&user.lock_now_and_then().await),
                     Ok(Err(_)) | Err(_) => record::count_error(),
                 }

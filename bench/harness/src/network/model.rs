@@ -10,8 +10,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Host, Layout};
 
-/// A link of limited bandwidth drops a packet that would wait longer than this.
-const QUEUE_NS_MAX: u64 = 200_000_000;
+/// See `Impairment::queue`.
+const USUAL_QUEUE: Duration = Duration::from_millis(200);
 
 /// The senders or the receivers that an impairment applies to, including hosts that are added
 /// later.
@@ -48,6 +48,8 @@ pub struct Impairment {
     pub loss: f64,
     /// The bandwidth, which all affected packets share.
     pub bits_per_s: Option<u64>,
+    /// A packet that would wait longer for that bandwidth is dropped. The default is 200 ms.
+    pub queue: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -129,7 +131,8 @@ impl Model {
             jitter = jitter.max(rule.impairment.jitter);
             loss = loss.max(rule.impairment.loss);
             let Some(bits_per_s) = rule.impairment.bits_per_s else { continue };
-            if rule.busy_until_ns > now_ns + QUEUE_NS_MAX {
+            let queue_ns = rule.impairment.queue.unwrap_or(USUAL_QUEUE).as_nanos() as u64;
+            if rule.busy_until_ns > now_ns + queue_ns {
                 return None;
             }
             let transmission_ns = (len as u64 * 8_000_000_000).checked_div(bits_per_s)?;
