@@ -3,7 +3,7 @@
 //! A `Monitor` on each core measures in rounds of about a quarter of a second. The one on core 0 also
 //! probes the links to all peers (`link`), and exchanges reports with them. From these `reports`
 //! follow the problems that operators see (`diagnosis`), and the commit times by which a leader
-//! decides to move (`raft::Placement`). They also give the time by which each shard sizes its window
+//! decides to move (`raft::Placement`). They also give the times by which each shard sizes its windows
 //! (`commit_time`). The nodes also compare their settings (`agreement`).
 //!
 //! Unfinished work counts with its age. No guarantee depends on this module.

@@ -77,6 +77,8 @@ struct State {
     cuts: BTreeSet<(DomainId, DomainId)>,
     delays: BTreeMap<(DomainId, DomainId), (Duration, Duration)>,
     clogs: BTreeMap<(DomainId, DomainId), Clog>,
+    /// For all links of a sender that have no clog of their own.
+    uplinks: BTreeMap<DomainId, Clog>,
     bars: BTreeSet<(DomainId, DomainId)>,
     refusing: BTreeSet<DomainId>,
     off: BTreeSet<DomainId>,
@@ -191,6 +193,13 @@ impl SimNet {
         assert!(bytes_per_second > 0, "a link that passes nothing is cut");
         let clog = Clog::Shared { bytes_per_second, free_ns: 0 };
         self.inner.state.borrow_mut().clogs.insert((from, to), clog);
+    }
+
+    /// Limits all links from `from` together to this number of bytes per second, for good.
+    pub fn narrow_uplink(&self, from: DomainId, bytes_per_second: u64) {
+        assert!(bytes_per_second > 0, "a link that passes nothing is cut");
+        let clog = Clog::Shared { bytes_per_second, free_ns: 0 };
+        self.inner.state.borrow_mut().uplinks.insert(from, clog);
     }
 
     /// Limits each stream of the link to this number of bytes per second.
@@ -337,7 +346,8 @@ impl SimNet {
         const NEVER_NS: u64 = 1 << 50;
         let (arrival_ns, now_ns) = (self.arrival_ns(from, to), self.world().now_ns());
         let passing_ns = |bytes_per_second: u64| len as u64 * 1_000_000_000 / bytes_per_second;
-        match self.inner.state.borrow_mut().clogs.get_mut(&(from, to)) {
+        let State { clogs, uplinks, .. } = &mut *self.inner.state.borrow_mut();
+        match clogs.get_mut(&(from, to)).or_else(|| uplinks.get_mut(&from)) {
             Some(Clog::Shared { bytes_per_second, free_ns }) => {
                 *free_ns = now_ns.max(*free_ns) + passing_ns(*bytes_per_second);
                 arrival_ns + (*free_ns - now_ns)

@@ -1,19 +1,24 @@
 //! How long the links and disks need for a commit of this node. The shards size their windows
-//! by that time (`shard::window`). Does no I/O.
+//! by these times (`shard::window`, `shard::byte_window`). Does no I/O.
 //!
-//! It must not grow with the load, or a window would widen itself. But at a busy core, a probe and the end of a sync
+//! They must not grow with the load, or a window would widen itself. But at a busy core, a probe and the end of a sync
 //! wait like everything else. So the nodes' pauses are subtracted from each measurement, down to the best one that
 //! there has been. And of the last rounds, only the best counts.
 //!
-//! The time does not depend on who leads, so a new leader knows it at once.
+//! A probe also waits in the queue of a full link, which looks just like a longer link. So the window for bytes
+//! gets a time from the shortest round trips that there have been.
+//!
+//! The times do not depend on who leads, so a new leader knows them at once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use leasehold_protocol::health::NodeHealth;
+use leasehold_protocol::health::{LinkHealth, NodeHealth};
 use leasehold_protocol::ids::NodeId;
 
-use super::series::from_micros;
+use super::link::OVERDUE;
+use super::series::{from_micros, millis};
+use crate::raft::CommitTimes;
 
 /// The best of so many rounds counts. So a link or a disk that has become slower counts after about a second.
 const ROUNDS: usize = 4;
@@ -22,19 +27,26 @@ const ROUNDS: usize = 4;
 pub(super) struct CommitTime {
     voters: BTreeMap<NodeId, Voter>,
     /// The times of the last rounds, the oldest first.
-    rounds: VecDeque<Duration>,
+    rounds: VecDeque<CommitTimes>,
 }
 
-/// What a node has reported of itself.
+/// What a node has reported of itself, and what this one knows of the link to it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Voter {
     pause: Duration,
     /// Of its last round that had any. That of an idle node has none.
     sync: Option<Duration>,
     quickest_sync: Option<Duration>,
+    /// Unlike the link's baseline, it never rises, not even if the link is full for hours.
+    shortest_round_trip: Option<Duration>,
 }
 
 impl Voter {
+    fn learn_link(&mut self, link: &LinkHealth) {
+        let baseline = link.baseline_us.map(from_micros);
+        self.shortest_round_trip = self.shortest_round_trip.into_iter().chain(baseline).min();
+    }
+
     fn learn(&mut self, report: &NodeHealth) {
         self.pause = from_micros(report.pause_us.latest.max(report.pause_us.typical));
         let measured = from_micros(report.sync_us.latest);
@@ -47,47 +59,73 @@ impl Voter {
 }
 
 impl CommitTime {
-    /// Adds a round's reports, and returns the time. `voters` has a set for each majority that a shard needs.
-    pub(super) fn push<'a>(
+    /// Adds a round's reports, which include `own`, and returns the times. `voters` has a set for each majority
+    /// that a shard needs.
+    pub(super) fn push(
         &mut self,
-        own: &'a NodeHealth,
-        others: impl Iterator<Item = &'a NodeHealth>,
+        own: &NodeHealth,
+        reports: &[NodeHealth],
         voters: &BTreeSet<BTreeSet<NodeId>>,
-    ) -> Duration {
+    ) -> CommitTimes {
         self.voters
             .retain(|node, _| own.links.iter().any(|link| link.peer == *node) || *node == own.node);
-        for report in others.chain([own]) {
+        for report in reports {
             self.voters.entry(report.node).or_default().learn(report);
         }
-        self.rounds.extend(voters.iter().filter_map(|set| self.of_majority(own, set)).max());
+        for link in &own.links {
+            self.voters.entry(link.peer).or_default().learn_link(link);
+        }
+        let majorities = voters.iter().filter_map(|set| self.of_majority(own, set));
+        self.rounds.extend(majorities.reduce(|one, other| each(one, other, Duration::max)));
         if self.rounds.len() > ROUNDS {
             self.rounds.pop_front();
         }
-        self.rounds.iter().min().copied().unwrap_or_default()
+        let rounds = self.rounds.iter().copied();
+        rounds.reduce(|one, other| each(one, other, Duration::min)).unwrap_or_default()
     }
 
-    /// Returns the time until the quickest majority of the voters has stored an entry.
-    fn of_majority(&self, own: &NodeHealth, voters: &BTreeSet<NodeId>) -> Option<Duration> {
-        let mut times: Vec<_> =
-            voters.iter().filter_map(|node| self.of_voter(own, *node)).collect();
-        times.sort_unstable();
-        times.get(voters.len() / 2).copied()
+    /// Returns the times until the quickest majority of the voters has stored an entry.
+    fn of_majority(&self, own: &NodeHealth, voters: &BTreeSet<NodeId>) -> Option<CommitTimes> {
+        // A link that answers probes may still drop large packets, and so all entries.
+        let is_failing = |node| {
+            own.links.iter().any(|link| link.peer == node && link.silent_ms >= millis(OVERDUE))
+        };
+        let ranked = |node: &NodeId| Some((is_failing(*node), self.of_voter(own, *node)?));
+        let mut ranking: Vec<_> = voters.iter().filter_map(ranked).collect();
+        ranking.sort_unstable_by_key(|(is_failing, times)| (*is_failing, times.expected));
+        let majority = ranking.get(..=voters.len() / 2)?.iter().map(|(_, times)| *times);
+        majority.reduce(|one, other| each(one, other, Duration::max))
     }
 
-    fn of_voter(&self, own: &NodeHealth, node: NodeId) -> Option<Duration> {
+    fn of_voter(&self, own: &NodeHealth, node: NodeId) -> Option<CommitTimes> {
         let me = self.voters[&own.node];
         let voter = self.voters.get(&node).copied().unwrap_or_default();
         // A voter that has not reported a sync yet probably has the same kind of disk.
         let sync = voter.sync.or(me.sync).unwrap_or_default();
         if node == own.node {
-            return Some(sync);
+            return Some(CommitTimes { expected: sync, on_empty_links: sync });
         }
         // An unanswered probe counts with its age, so a dead voter is not among the quickest. A link that has not
         // answered yet thus counts as slow. That is the lesser harm: a window that is too wide costs light clients
         // milliseconds, but one that is too narrow for its links starves everybody.
         let link = own.links.iter().find(|link| link.peer == node)?;
         let on_link = from_micros(link.round_trip_us.latest).saturating_sub(me.pause + voter.pause);
-        Some(on_link.max(from_micros(link.baseline_us.unwrap_or(0))) + sync)
+        Some(CommitTimes {
+            expected: on_link.max(from_micros(link.baseline_us.unwrap_or(0))) + sync,
+            on_empty_links: voter.shortest_round_trip.unwrap_or_default() + sync,
+        })
+    }
+}
+
+/// Chooses each of the times separately.
+fn each(
+    one: CommitTimes,
+    other: CommitTimes,
+    choose: fn(Duration, Duration) -> Duration,
+) -> CommitTimes {
+    CommitTimes {
+        expected: choose(one.expected, other.expected),
+        on_empty_links: choose(one.on_empty_links, other.on_empty_links),
     }
 }
 
@@ -96,10 +134,14 @@ mod tests {
     use super::super::reports::samples::{change_links, healthy, steady};
     use super::*;
 
-    /// Returns the time of node 1 after one more round, in microseconds.
+    /// Returns the expected time of node 1 after one more round, in microseconds.
     fn push(time: &mut CommitTime, reports: &[NodeHealth]) -> u128 {
+        push_both(time, reports).expected.as_micros()
+    }
+
+    fn push_both(time: &mut CommitTime, reports: &[NodeHealth]) -> CommitTimes {
         let voters = BTreeSet::from([reports.iter().map(|report| report.node).collect()]);
-        time.push(&reports[0], reports[1..].iter(), &voters).as_micros()
+        time.push(&reports[0], reports, &voters)
     }
 
     fn with_round_trips(second_us: u32, third_us: u32) -> Vec<NodeHealth> {
@@ -148,6 +190,25 @@ mod tests {
                 report.sync_us = steady(3_500);
             }
             assert_eq!(push_rounds(&mut time, &busy), [1_500; ROUNDS], "{pause_us}");
+        }
+    }
+
+    #[test]
+    fn the_time_on_empty_links_does_not_rise_with_their_baselines() {
+        let mut time = CommitTime::default();
+        push(&mut time, &healthy(3));
+        let mut full = with_round_trips(40_000, 40_000);
+        change_links(&mut full, 1, &[2, 3], |link| link.baseline_us = Some(40_000));
+        push_rounds(&mut time, &full);
+        assert_eq!(push_both(&mut time, &full).on_empty_links.as_micros(), 1_500);
+    }
+
+    #[test]
+    fn a_failing_link_counts_only_if_the_majority_needs_it() {
+        for (failing, expected_us) in [(&[2][..], 40_500), (&[2, 3], 2_500)] {
+            let mut reports = with_round_trips(2_000, 40_000);
+            change_links(&mut reports, 1, failing, |link| link.silent_ms = millis(OVERDUE));
+            assert_eq!(push(&mut CommitTime::default(), &reports), expected_us, "{failing:?}");
         }
     }
 

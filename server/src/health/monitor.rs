@@ -67,7 +67,7 @@ pub struct Monitor<E: Env> {
     pub clock: E::Clock,
 }
 
-/// What core 0 keeps from round to round.
+/// What core 0 keeps from round to round. The others use only `commit_time`.
 #[derive(Default)]
 struct Knowledge {
     links: BTreeMap<NodeId, Link>,
@@ -130,6 +130,7 @@ impl<E: Env> Monitor<E> {
                 self.report(&mut known.borrow_mut(), now.since(started), margin);
                 self.publish(&mut known.borrow_mut(), margin);
             }
+            self.time_commits(&mut known.borrow_mut().commit_time);
             self.place_leaders(now.since(began));
             // One sample in each round can miss periodic pauses for seconds. Ticks are more frequent.
             let missed_ticks = self.groups.iter().filter(|group| group.take_missed_tick()).count();
@@ -208,7 +209,7 @@ impl<E: Env> Monitor<E> {
         }));
     }
 
-    /// Makes this node's report, and tells the shards of all cores how long their commits should take.
+    /// Makes this node's report.
     fn report(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
         let Vitals { pause, sync, unfinished_sync, .. } = health.worst_vitals(now);
@@ -225,9 +226,18 @@ impl<E: Env> Monitor<E> {
             unfinished_sync_ms: millis(unfinished_sync),
             links: links.collect(),
         };
-        let others = known.reports.values().map(|(_, report)| report);
-        health.set_expected_commit(known.commit_time.push(&own, others, &health.voters()));
         known.own = Some(own);
+    }
+
+    /// Tells this core's groups how long their commits should take.
+    fn time_commits(&self, commit_time: &mut CommitTime) {
+        let Some(published) = self.metrics.health().published() else { return };
+        let reports = &published.diagnosis.reply.nodes;
+        let Some(own) = Reports(reports).node(self.peers.node()) else { return };
+        let times = commit_time.push(own, reports, &self.metrics.health().voters());
+        for group in &self.groups {
+            group.set_commit_times(times);
+        }
     }
 
     /// Makes the diagnosis of the cluster. Only core 0 has a report to begin with.

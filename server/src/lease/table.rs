@@ -89,6 +89,8 @@ pub struct LeaseTable {
     entries: Map<LeaseId, Entry>,
     /// The leases that were shortened, with the secrets of those that are closed at their end.
     shortened: Map<LeaseId, Option<Secret>>,
+    /// The leases whose clients have asked for their close, and have not used them since.
+    closing: Map<LeaseId, Secret>,
 }
 
 impl Default for LeaseTable {
@@ -99,6 +101,7 @@ impl Default for LeaseTable {
             inherited: RemainingTimes::default(),
             entries: Map::default(),
             shortened: Map::default(),
+            closing: Map::default(),
         }
     }
 }
@@ -109,6 +112,7 @@ impl LeaseTable {
     pub fn begin(&mut self, now: SlowTime, inherited: RemainingTimes) {
         self.term = Term::begin(now.0);
         self.inherited = inherited;
+        self.closing = Map::default();
         self.shortened = Map::default();
         self.entries = Map::default();
     }
@@ -116,6 +120,7 @@ impl LeaseTable {
     /// Ends the term.
     pub fn end(&mut self) {
         self.inherited = RemainingTimes::default();
+        self.closing = Map::default();
         self.shortened = Map::default();
         self.entries = Map::default();
     }
@@ -172,6 +177,21 @@ impl LeaseTable {
         self.shortened.get(&lease).copied().flatten()
     }
 
+    /// Marks a live lease when its close arrives. If it runs out first, it is closed instead of expired.
+    pub fn mark_closing(&mut self, lease: LeaseId, secret: Secret) {
+        self.closing.insert(lease, secret);
+    }
+
+    /// Removes the mark. Call it when a client goes on using the lease, as it may after a refused close.
+    pub fn clear_closing(&mut self, lease: LeaseId) {
+        self.closing.remove(&lease);
+    }
+
+    /// Returns the secret of a lease that has this mark.
+    pub fn requested_close(&self, lease: LeaseId) -> Option<Secret> {
+        self.closing.get(&lease).copied()
+    }
+
     fn edit<R>(&mut self, lease: LeaseId, edit: impl FnOnce(&mut Entry) -> R) -> R {
         if let Some(entry) = self.entries.get_mut(&lease) {
             return edit(entry);
@@ -185,6 +205,7 @@ impl LeaseTable {
     /// Removes a lease that has ended. Returns whether it was the last of its block.
     pub fn remove(&mut self, lease: LeaseId) -> bool {
         self.shortened.remove(&lease);
+        self.clear_closing(lease);
         self.entries.remove(&lease).is_some() && self.block(Block::of(lease)).next().is_none()
     }
 

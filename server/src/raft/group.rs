@@ -46,7 +46,7 @@ use crate::wal::{Recovered, WalFailed, WalShard};
 
 pub use confirm::ConfirmError;
 use progress::{Lap, Standstill};
-pub use propose::{BATCH_LEN_MAX, ProposeError};
+pub use propose::{BATCH_LEN_MAX, CommitTimes, ProposeError};
 pub use transfer::TransferError;
 use transfer::Transfers;
 
@@ -166,6 +166,7 @@ pub struct Group<E: Env> {
     progress: Rc<Progress>,
     standstill: Cell<Standstill>,
     lap: Cell<Lap>,
+    commit_times: Cell<CommitTimes>,
     pub(super) placement: RefCell<Placement>,
     transfers: Transfers,
     compactor: Rc<Compactor<E>>,
@@ -244,6 +245,7 @@ impl<E: Env> Group<E> {
             newest_leader: Cell::new(None),
             progress,
             standstill: Cell::default(),
+            commit_times: Cell::default(),
             lap: Cell::default(),
             placement,
             transfers: Transfers::new(),

@@ -60,8 +60,8 @@ mod ticks;
 pub mod types;
 
 pub use group::{
-    BATCH_LEN_MAX, ConfirmError, Group, GroupError, GroupFailed, GroupStatus, InitError,
-    ProposeError, TransferError,
+    BATCH_LEN_MAX, CommitTimes, ConfirmError, Group, GroupError, GroupFailed, GroupStatus,
+    InitError, ProposeError, TransferError,
 };
 pub use machine::ApplySink;
 pub use member::{GroupMembers, MemberError};

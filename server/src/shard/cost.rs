@@ -40,7 +40,12 @@ pub(super) fn cost_of(command: &Command, size: usize, is_from_client: bool, stat
         }
         _ => 1,
     };
-    BASE + KEY * keys as u64 + (size - FIXED_LEN) as u64
+    KEY * keys as u64 + likely_len(size) as u64
+}
+
+/// Returns about how many bytes a command takes in an entry, if `size` is the upper bound.
+pub(super) const fn likely_len(size: usize) -> usize {
+    size - FIXED_LEN + BASE as usize
 }
 
 /// Returns an upper bound for the bytes that the command takes in an entry.

@@ -6,6 +6,10 @@
 //! Each member has a *start*: the virtual time at which it is due. The member with the earliest start is
 //! served until it has spent `TURN` or has nothing left, and its start then grows by what it has spent.
 //!
+//! *Favoured* items are charged less: the members that send them get as much together as all other members, but
+//! never less than equal shares. So their speed does not depend on how many others there are, and those keep at
+//! least half of their shares.
+//!
 //! Invariants:
 //! - The items of one `Line` leave in the order in which they came.
 //! - An item is always available if the queue has any, so a member that is alone gets everything.
@@ -17,6 +21,13 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 /// A line that runs empty keeps room for this many items.
 const IDLE_CAPACITY: usize = 1024;
+
+/// How an item's cost is charged to its member. See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rate {
+    Full,
+    Favoured,
+}
 
 /// A line, or a fair queue of queues.
 pub(super) trait Queue: Default {
@@ -30,8 +41,11 @@ pub(super) trait Queue: Default {
     /// Adds an item. Its cost must not be zero.
     fn push(&mut self, path: Self::Path, cost: u64, item: Self::Item);
 
-    /// Removes the item whose turn it is, if `fits` accepts it. Returns it with its cost.
-    fn pop_if(&mut self, fits: impl FnOnce(&Self::Item) -> bool) -> Option<(u64, Self::Item)>;
+    /// Removes the item whose turn it is, if `judge` gives it a rate. Returns it with its cost and that rate.
+    fn pop_if(
+        &mut self,
+        judge: impl FnOnce(&Self::Item) -> Option<Rate>,
+    ) -> Option<(u64, Rate, Self::Item)>;
 
     /// Removes the items for which `must_go` is true, and adds them to `removed`.
     fn extract(&mut self, must_go: &impl Fn(&Self::Item) -> bool, removed: &mut Vec<Self::Item>);
@@ -53,7 +67,7 @@ pub(super) trait Queue: Default {
 
     /// Removes the item whose turn it is.
     fn pop(&mut self) -> Option<Self::Item> {
-        self.pop_if(|_| true).map(|(_, item)| item)
+        self.pop_if(|_| Some(Rate::Full)).map(|(.., item)| item)
     }
 }
 
@@ -99,13 +113,14 @@ impl<T> Queue for Line<T> {
         self.items.push_back((cost, item));
     }
 
-    fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<(u64, T)> {
-        let (cost, item) = self.items.pop_front_if(|(_, item)| fits(item))?;
+    fn pop_if(&mut self, judge: impl FnOnce(&T) -> Option<Rate>) -> Option<(u64, Rate, T)> {
+        let rate = judge(&self.items.front()?.1)?;
+        let (cost, item) = self.items.pop_front()?;
         self.cost -= cost;
         if self.items.is_empty() {
             self.items.shrink_to(IDLE_CAPACITY);
         }
-        Some((cost, item))
+        Some((cost, rate, item))
     }
 
     fn extract(&mut self, must_go: &impl Fn(&T) -> bool, removed: &mut Vec<T>) {
@@ -133,6 +148,10 @@ struct Turn {
 struct Member<Q> {
     /// The cost of the items that have left in this turn.
     spent: u64,
+    /// The part of it that is favoured.
+    favoured: u64,
+    /// Whether its last turn had such a part.
+    was_favoured: bool,
     queue: Q,
 }
 
@@ -142,6 +161,8 @@ pub(super) struct Fair<K, Q, const TURN: u64 = 1> {
     /// one command in flight would be a newcomer each time.
     members: BTreeMap<K, Member<Q>>,
     order: BinaryHeap<Reverse<(Turn, K)>>,
+    /// The number of members with `was_favoured`.
+    favoured_members: usize,
     /// The virtual time, at which newcomers start.
     time: u64,
     /// No member starts later.
@@ -155,6 +176,7 @@ impl<K, Q, const TURN: u64> Default for Fair<K, Q, TURN> {
         Self {
             members: BTreeMap::new(),
             order: BinaryHeap::new(),
+            favoured_members: 0,
             time: 0,
             latest_start: 0,
             last_serial: 0,
@@ -167,6 +189,15 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Fair<K, Q, TURN> {
     /// Returns a member's queue, unless it is empty.
     pub(super) fn get(&self, key: K) -> Option<&Q> {
         self.members.get(&key).map(|member| &member.queue).filter(|queue| !queue.is_empty())
+    }
+
+    /// Returns what the favoured items of a turn are charged, if they cost this much.
+    fn discounted(&self, favoured: u64) -> u64 {
+        if favoured == 0 {
+            return 0;
+        }
+        let others = self.members.len() - self.favoured_members;
+        favoured.div_ceil((others / self.favoured_members).max(1) as u64)
     }
 
     /// Moves the first member to the place of its next turn.
@@ -206,13 +237,16 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
         let newcomer = Turn { start: self.time, was_served: false, serial: self.last_serial };
         let member = self.members.entry(key).or_insert_with(|| {
             self.order.push(Reverse((newcomer, key)));
-            Member { spent: 0, queue: Q::default() }
+            Member { spent: 0, favoured: 0, was_favoured: false, queue: Q::default() }
         });
         member.queue.push(rest, cost, item);
         self.cost += cost;
     }
 
-    fn pop_if(&mut self, fits: impl FnOnce(&Q::Item) -> bool) -> Option<(u64, Q::Item)> {
+    fn pop_if(
+        &mut self,
+        judge: impl FnOnce(&Q::Item) -> Option<Rate>,
+    ) -> Option<(u64, Rate, Q::Item)> {
         if self.is_empty() {
             return None;
         }
@@ -220,19 +254,27 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
             let Reverse((turn, key)) = *self.order.peek().expect("a queue with items has members");
             let member = self.members.get_mut(&key).expect("a turn belongs to a member");
             if member.queue.is_empty() {
+                self.favoured_members -= usize::from(member.was_favoured);
                 self.order.pop();
                 self.members.remove(&key);
                 continue;
             }
-            let (cost, item) = member.queue.pop_if(fits)?;
+            let (cost, rate, item) = member.queue.pop_if(judge)?;
             self.cost -= cost;
             member.spent += cost;
+            if rate == Rate::Favoured {
+                member.favoured += cost;
+            }
             self.time = self.time.max(turn.start);
             if member.spent >= TURN || member.queue.is_empty() {
                 let spent = std::mem::take(&mut member.spent);
-                self.end_turn(spent);
+                let favoured = std::mem::take(&mut member.favoured);
+                self.favoured_members -= usize::from(member.was_favoured);
+                member.was_favoured = favoured > 0;
+                self.favoured_members += usize::from(member.was_favoured);
+                self.end_turn(spent - favoured + self.discounted(favoured));
             }
-            return Some((cost, item));
+            return Some((cost, rate, item));
         }
     }
 
@@ -244,6 +286,7 @@ impl<K: Copy + Ord, Q: Queue, const TURN: u64> Queue for Fair<K, Q, TURN> {
             self.cost += member.queue.cost();
             // Without a majority nothing is popped, and members would pile up.
             let has_lost_all = had_items && member.queue.is_empty();
+            self.favoured_members -= usize::from(has_lost_all && member.was_favoured);
             !has_lost_all
         });
         if self.order.len() > self.members.len() {

@@ -14,6 +14,7 @@ mod abandon;
 mod admission;
 mod announce;
 mod backup;
+mod byte_window;
 mod cleanup;
 mod cost;
 mod count;

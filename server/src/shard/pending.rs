@@ -5,15 +5,19 @@
 //! clients' half equally, and so do the programs of one identity, the processes of one program, and the connections
 //! of one process. What one of them leaves unused goes to the others. A full queue refuses the newest commands of its
 //! heaviest user.
+//!
+//! The end of a session is *favoured* (`fair`). It has only the TTL, and afterwards the same work would take the
+//! leader's half anyway. It stays in its connection's line, so that it overtakes nothing.
 
 use leasehold_protocol::command::Command;
 
 use super::admission::frees;
 use super::cost::{COMMAND, PACKETS};
-use super::fair::{Fair, Line, Queue};
+use super::fair::{Fair, Line, Queue, Rate};
 use super::sender::Sender;
 use super::slot::Slot;
 use crate::env::MonoTime;
+use crate::lease::LeaseTable;
 
 /// Maximum number of commands that wait, and of their approximate bytes.
 const LEN_MAX: usize = 64 * 1024;
@@ -54,6 +58,15 @@ fn path_of(sender: Option<Sender>) -> <Shares as Queue>::Path {
     let side = if sender.is_some() { Side::Clients } else { Side::Leader };
     let Sender { identity, label, connection } = sender.unwrap_or_default();
     (side, (identity, (label.program, (label.process, (connection, ())))))
+}
+
+/// Returns whether a command ends a session, or is a release for which a close waits.
+fn is_part_of_ending(command: &Command, leases: &LeaseTable) -> bool {
+    match command {
+        Command::Close { .. } | Command::Expire { .. } => true,
+        Command::Release { caller, .. } => leases.requested_close(caller.lease).is_some(),
+        _ => false,
+    }
 }
 
 /// See the module.
@@ -115,8 +128,13 @@ impl Pending {
     pub(super) fn pop_if(
         &mut self,
         fits: impl FnOnce(&Queued) -> bool,
+        leases: &LeaseTable,
     ) -> Option<(u64, Box<Queued>)> {
-        let (cost, queued) = self.shares.pop_if(|queued| fits(queued))?;
+        let judge = |queued: &Queued| {
+            let is_favoured = is_part_of_ending(&queued.command, leases);
+            fits(queued).then_some(if is_favoured { Rate::Favoured } else { Rate::Full })
+        };
+        let (cost, _, queued) = self.shares.pop_if(|queued| judge(queued))?;
         self.len -= 1;
         self.bytes -= queued.size;
         Some((cost, queued))

@@ -17,7 +17,7 @@ use leasehold_protocol::shard::{
 };
 use openraft::AsyncRuntime;
 
-use super::proposer::{Entry, Moment};
+use super::proposer::{Commit, Entry, Moment};
 use super::slot::{Recipient, Slot};
 use super::window::Window;
 use super::{Origin, Shard};
@@ -84,6 +84,7 @@ impl<E: Env> Shard<E> {
                 return self.finish(slot, refusal, NodeId(0));
             }
             self.cleanup.expect(&request.command);
+            self.note_closing(&request.command);
             self.push_after_chores(leadership, request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
@@ -98,6 +99,22 @@ impl<E: Env> Shard<E> {
     fn is_strange(&self, caller: &Caller) -> bool {
         let state = self.state.borrow();
         state.lease(caller.lease).is_some_and(|lease| !lease.has_secret(&caller.secret))
+    }
+
+    /// A client that asks for a close has finished its work. So its locks need no lock-delay, even if the lease
+    /// runs out while the close waits.
+    fn note_closing(&self, command: &Command) {
+        match command {
+            Command::Close { lease, secret }
+                if self.state.borrow().lease_of(*lease, secret).is_some() =>
+            {
+                self.leases.borrow_mut().mark_closing(*lease, *secret);
+            }
+            Command::Acquire { caller, .. } | Command::AcquireAll { caller, .. } => {
+                self.leases.borrow_mut().clear_closing(caller.lease);
+            }
+            _ => {}
+        }
     }
 
     /// Proposes a command of the leader itself, under this leadership only. `done` gets its
@@ -244,7 +261,7 @@ impl<E: Env> Shard<E> {
     }
 
     fn window(&self) -> Window {
-        Window::new(self.metrics.health().expected_commit())
+        Window::new(self.group.commit_times().expected)
     }
 
     /// Waits until the pause after the last proposal is over.
@@ -278,7 +295,9 @@ impl<E: Env> Shard<E> {
             let room = self.room_in_state();
             let state = &*self.state.borrow();
             let wall_ms = self.clock.wall_ms();
-            let moment = Moment { leadership, now, wall_ms, state, room, window: self.window() };
+            let leases = &*self.leases.borrow();
+            let moment =
+                Moment { leadership, now, wall_ms, state, leases, room, window: self.window() };
             let waited =
                 |time: Duration| self.metrics.record(Distribution::Queue, time.as_nanos() as u64);
             self.proposer.borrow_mut().take(moment, waited)
@@ -296,12 +315,15 @@ impl<E: Env> Shard<E> {
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let outcome = shard.group.propose(leadership, entry.data).await;
-            let took = outcome.is_ok().then(|| shard.clock.now().since(began));
-            if let Some(took) = took {
+            let at = shard.clock.now();
+            let took = at.since(began);
+            let on_empty_links = shard.group.commit_times().on_empty_links;
+            let commit = outcome.is_ok().then_some(Commit { at, took, on_empty_links });
+            if commit.is_some() {
                 shard.group.log_if_slow(took, shard.proposer.borrow().commit_time());
                 shard.metrics.record(Distribution::Commit, took.as_nanos() as u64);
             }
-            let slots = shard.proposer.borrow_mut().end(entry.proposal, took);
+            let slots = shard.proposer.borrow_mut().end(entry.proposal, commit);
             shard.work.notify_one();
             shard.settle(slots, outcome);
         });

@@ -1,5 +1,5 @@
 //! Decides which commands enter the log, and when. One entry carries the commands that arrived while
-//! earlier proposals were in flight, as far as the window has room. A lone command is proposed at once.
+//! earlier proposals were in flight, as far as the windows for work and for bytes have room. A lone command is proposed at once.
 //!
 //! A client with only a few commands does not wait for room in a full window: one small proposal at a time may
 //! exceed it. That costs the others at most one entry per commit.
@@ -14,11 +14,13 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::LeaseId;
 
 use super::admission::Room;
-use super::cost::{COMMAND, cost_of, size_of_command};
+use super::byte_window::ByteWindow;
+use super::cost::{COMMAND, cost_of, likely_len, size_of_command};
 use super::pending::{Pending, Queued};
 use super::slot::Slot;
 use super::window::Window;
 use crate::env::MonoTime;
+use crate::lease::LeaseTable;
 use crate::raft::{BATCH_LEN_MAX, EntryData, Leadership};
 
 /// Maximum number of commands in one entry.
@@ -27,8 +29,6 @@ const BATCH_COMMANDS_MAX: usize = 1024;
 const HEADER_LEN_MAX: usize = 64;
 /// A batch of this many commands does not wait for more.
 const SMALL_BATCH_COMMANDS: usize = 64;
-/// All proposals in flight together have at most the bytes of this many full batches.
-const FULL_BATCHES_MAX: usize = 4;
 /// Maximum number of proposals in flight.
 const PROPOSALS_MAX: usize = 32;
 /// Longest pause between two proposals, unless that would put too many in flight.
@@ -39,11 +39,6 @@ const OVERDRAFT: u64 = 32 * COMMAND;
 
 /// The longest command that passes the input checks fits into an entry with room to spare.
 const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
-
-/// Returns whether another proposal may join `count` in flight, which have `bytes` together.
-const fn may_propose(count: usize, bytes: usize) -> bool {
-    count < PROPOSALS_MAX && bytes <= (FULL_BATCHES_MAX - 1) * BATCH_LEN_MAX
-}
 
 /// Returns the least time from one proposal to the next while `count` are in flight.
 ///
@@ -67,8 +62,18 @@ pub(super) struct Moment<'a> {
     pub(super) now: MonoTime,
     pub(super) wall_ms: u64,
     pub(super) state: &'a State,
+    pub(super) leases: &'a LeaseTable,
     pub(super) room: Room,
     pub(super) window: Window,
+}
+
+/// The commit of a proposal.
+#[derive(Clone, Copy)]
+pub(super) struct Commit {
+    pub(super) at: MonoTime,
+    pub(super) took: Duration,
+    /// What it would have needed on empty links.
+    pub(super) on_empty_links: Duration,
 }
 
 /// An entry to propose.
@@ -105,6 +110,7 @@ pub(super) struct Proposer {
     #[expect(clippy::vec_box, reason = "they come boxed, and sorting moves only the pointers")]
     chosen: Vec<Box<Queued>>,
     in_flight: BTreeMap<u64, Proposal>,
+    byte_window: ByteWindow,
     bytes_in_flight: usize,
     cost_in_flight: u64,
     /// The proposal that exceeds the window for a light client.
@@ -138,16 +144,19 @@ impl Proposer {
     /// Returns whether commands wait, and may be proposed.
     pub(super) fn is_ready(&self, window: Window) -> bool {
         self.pending.len() > 0
-            && may_propose(self.in_flight.len(), self.bytes_in_flight)
+            && self.in_flight.len() < PROPOSALS_MAX
             && (self.has_room(window) || self.may_overdraw())
     }
 
-    /// Returns whether the window has room for a proposal.
+    /// Returns whether both windows have room for a proposal.
     pub(super) fn has_room(&self, window: Window) -> bool {
         self.room_in(window) > 0
     }
 
     fn room_in(&self, window: Window) -> u64 {
+        if self.bytes_in_flight >= self.byte_window.size() {
+            return 0;
+        }
         window.room(self.cost_in_flight, self.pending.cost())
     }
 
@@ -191,13 +200,15 @@ impl Proposer {
         let budget = if overdraws { OVERDRAFT } else { self.room_in(moment.window) };
         let mut cost = 0;
         let mut bytes = HEADER_LEN_MAX;
-        while cost < budget && self.chosen.len() < BATCH_COMMANDS_MAX {
+        let mut len = 0;
+        let len_max = self.byte_window.entry_len();
+        while cost < budget && len < len_max && self.chosen.len() < BATCH_COMMANDS_MAX {
             if overdraws && self.pending.cost_of_newcomer() == 0 {
                 break;
             }
             let is_first = self.chosen.is_empty();
             let fits = |queued: &Queued| is_first || bytes + queued.size <= BATCH_LEN_MAX;
-            let Some((its_cost, queued)) = self.pending.pop_if(fits) else { break };
+            let Some((its_cost, queued)) = self.pending.pop_if(fits, moment.leases) else { break };
             let may_offset = |lease| {
                 let is_unused = !self.offsets.contains_key(&lease);
                 self.offsets.entry(lease).or_insert(proposal);
@@ -208,6 +219,7 @@ impl Proposer {
             } else if moment.room.admits(moment.state, &queued.command, may_offset) {
                 cost += its_cost;
                 bytes += queued.size;
+                len += likely_len(queued.size);
                 waited(moment.now.since(queued.since));
                 self.chosen.push(queued);
             } else {
@@ -244,14 +256,15 @@ impl Proposer {
         Entry { proposal, data, commands }
     }
 
-    /// Ends a proposal, and returns its slots. `took` is the time of its commit, unless it has failed.
-    pub(super) fn end(&mut self, proposal: u64, took: Option<Duration>) -> Vec<Slot> {
+    /// Ends a proposal, and returns its slots. `commit` is `None` if it has failed.
+    pub(super) fn end(&mut self, proposal: u64, commit: Option<Commit>) -> Vec<Slot> {
         let Proposal { slots, bytes, cost } =
             self.in_flight.remove(&proposal).expect("a proposal ends once");
         self.bytes_in_flight -= bytes;
         self.cost_in_flight -= cost;
         self.overdraft.take_if(|overdraft| *overdraft == proposal);
-        if let Some(took) = took {
+        if let Some(Commit { at, took, on_empty_links }) = commit {
+            self.byte_window.committed(bytes, at, on_empty_links);
             self.commit_time = usual_commit(self.commit_time, took);
         }
         slots
@@ -314,8 +327,9 @@ mod tests {
         let state = &State::new(ShardId(0));
         let window = Window::new(Duration::from_secs(1));
         let room = Room::Enough;
+        let leases = &LeaseTable::default();
         let moment =
-            Moment { leadership: LEADS, now: MonoTime(0), wall_ms: 0, state, room, window };
+            Moment { leadership: LEADS, now: MonoTime(0), wall_ms: 0, state, leases, room, window };
         proposer.take(moment, |_| {})
     }
 
@@ -330,7 +344,9 @@ mod tests {
         while let Some(entry) = take(&mut proposer).entry {
             lengths.push(entry.data.bytes().len());
             commands += Batch::decode(entry.data.bytes()).unwrap().commands.len();
-            assert_eq!(proposer.end(entry.proposal, None).len(), entry.commands);
+            let commit =
+                Commit { at: MonoTime(0), took: Duration::ZERO, on_empty_links: Duration::ZERO };
+            assert_eq!(proposer.end(entry.proposal, Some(commit)).len(), entry.commands);
         }
         let longest = lengths.into_iter().max().unwrap();
         assert!((BATCH_LEN_MAX * 3 / 4..=BATCH_LEN_MAX).contains(&longest), "{longest}");
@@ -351,9 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn proposals_in_flight_are_bounded_in_number_and_bytes() {
-        assert!(may_propose(31, 3 * BATCH_LEN_MAX));
-        assert!(!may_propose(32, 100) && !may_propose(4, 3 * BATCH_LEN_MAX + 1));
+    fn large_commands_wait_for_commits_although_the_window_for_work_has_room() {
+        let mut proposer = Proposer::default();
+        for _ in 0..200 {
+            push(&mut proposer, acquire(VALUE_LEN_MAX), slot(None));
+        }
+        while take(&mut proposer).entry.is_some() {}
+        assert!(proposer.bytes_in_flight < 2 * ByteWindow::default().size());
+        assert!(!proposer.is_ready(Window::new(Duration::from_secs(1))));
     }
 
     #[test]

@@ -46,6 +46,10 @@ impl<E: Env> Shard<E> {
             }
             return to.error(ErrorCode::NOT_LEADER, self.leader());
         };
+        // Not after the round, because a close may arrive meanwhile.
+        for item in &request.items {
+            self.leases.borrow_mut().clear_closing(item.lease);
+        }
         let Some(room) = self.room_to_renew() else { return self.busy(&to) };
         let may_wait = self.may_wait_for_round(&request);
         self.last_renewal_at.set(self.clock.now());

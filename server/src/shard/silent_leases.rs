@@ -101,7 +101,8 @@ impl<E: Env> Shard<E> {
     fn propose_expiry(self: &Rc<Self>, leadership: Leadership, lease: LeaseId, step: Rc<Step>) {
         self.leases.borrow_mut().mark_expiring(lease);
         let shard = Rc::clone(self);
-        let secret = self.leases.borrow().closing_secret(lease);
+        let requested = self.leases.borrow().requested_close(lease);
+        let secret = requested.or_else(|| self.leases.borrow().closing_secret(lease));
         let end =
             secret.map_or(Command::Expire { lease }, |secret| Command::Close { lease, secret });
         self.propose_internal(leadership, end, move |outcome| {

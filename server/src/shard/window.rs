@@ -7,6 +7,8 @@
 //! The size depends on nothing else, and above all not on how long commits have taken. So an overload, a stall or
 //! a change of leader leaves nothing behind from which it would have to recover.
 //!
+//! A full link delays the probes too, so this window does not protect links. `byte_window` does.
+//!
 //! Sizes are in the units of `cost`.
 
 use std::time::Duration;

@@ -7,6 +7,7 @@ mod given_up;
 mod members;
 
 mod cleanup;
+mod closing;
 mod costs;
 mod cut_off;
 mod deferred;
@@ -15,6 +16,7 @@ mod following;
 mod full;
 mod gathering;
 mod named;
+mod narrow;
 mod neighbours;
 mod notices;
 mod remaining;
@@ -38,7 +40,7 @@ use leasehold_protocol::request::{
     CommandRequest, Freshness, GetRequest, RenewItem, RenewRequest, Request,
 };
 use leasehold_server::access::Access;
-use leasehold_server::admin::Metrics;
+use leasehold_server::admin::{CoreHandle, Metrics};
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
 use leasehold_server::net::{BirthService, CoreService, Hop, Hops, Router};
@@ -72,12 +74,21 @@ pub(crate) fn start_shard(
     beginning: Beginning,
     birth: Option<Rc<dyn BirthService>>,
 ) -> (Rc<Shard<SimEnv>>, Rc<Router<SimEnv>>) {
+    start_measured_shard(running, beginning, birth, &Metrics::new(1, 1).handle(0))
+}
+
+fn start_measured_shard(
+    running: &Running,
+    beginning: Beginning,
+    birth: Option<Rc<dyn BirthService>>,
+    metrics: &CoreHandle,
+) -> (Rc<Shard<SimEnv>>, Rc<Router<SimEnv>>) {
     let wheel = CoreWheel::new(SimClock.slow_now());
     let core = ShardCore {
         shards_total: 1,
         clock: SimClock,
         wheel: wheel.clone(),
-        metrics: Metrics::new(1, 1).handle(0),
+        metrics: metrics.clone(),
         watch_sizes: Sizes::of(1),
         access: Access::default(),
         state_size_max: STATE_SIZE_MAX,
@@ -90,7 +101,7 @@ pub(crate) fn start_shard(
     seen.other.replace(Some(Rc::new(sink)));
     let (shards, founders, hops) = (vec![shard.clone()], BTreeMap::new(), Rc::new(NoHops));
     let router = Router::new((0, 1), (CLUSTER, 1), shards, peers.clone(), founders, hops, 0);
-    let service = CoreService::new(birth, Metrics::new(1, 1).handle(0), SimClock);
+    let service = CoreService::new(birth, metrics.clone(), SimClock);
     service.open(router.clone());
     peers.set_service(service);
     start_shards(std::slice::from_ref(&shard), beginning, wheel, SimClock);
@@ -246,6 +257,15 @@ impl Service {
         let us = self.cluster.machine(node).domain;
         for (_, machine) in self.cluster.machines.iter().filter(|(other, _)| **other != node) {
             self.cluster.net.partition(&[us], &[machine.domain]);
+        }
+    }
+
+    fn set_round_trips(&self, ms: u64) {
+        let delay = Duration::from_millis(ms) / 2;
+        for from in self.cluster.machines.values() {
+            for to in self.cluster.machines.values().filter(|to| to.node != from.node) {
+                self.cluster.net.set_delay(from.domain, to.domain, delay, delay);
+            }
         }
     }
 

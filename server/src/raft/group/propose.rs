@@ -1,5 +1,7 @@
 //! Proposals: appending a batch to the log and waiting for its outcomes.
 
+use std::time::Duration;
+
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::outcome::Outcome;
 use openraft::errors::{ClientWriteError, ForwardReason};
@@ -12,6 +14,15 @@ use crate::raft::types::{EntryData, Leadership};
 /// Maximum length of a proposed batch, in bytes. It fits into any WAL whose segments have at least
 /// 1 MiB.
 pub const BATCH_LEN_MAX: usize = 128 * 1024;
+
+/// How long the links and disks need for a commit of this node; zero until they are measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommitTimes {
+    /// With the present round trips, which include the queue of a full link.
+    pub expected: Duration,
+    /// With the shortest round trips that there have been.
+    pub on_empty_links: Duration,
+}
 
 /// Why a batch was not, or may not have been, applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +47,16 @@ pub enum ProposeError {
 }
 
 impl<E: Env> Group<E> {
+    /// Returns the times by which the caller of `propose` limits its proposals.
+    pub fn commit_times(&self) -> CommitTimes {
+        self.commit_times.get()
+    }
+
+    /// Stores those times.
+    pub fn set_commit_times(&self, times: CommitTimes) {
+        self.commit_times.set(times);
+    }
+
     /// Tells the followers without delay that the entry which is being applied is committed.
     pub fn announce_commit(&self) {
         self.network.awaited.raise(self.rounds.applied_index() + 1);

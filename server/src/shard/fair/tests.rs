@@ -40,6 +40,10 @@ impl<const TURN: u64> Shared<TURN> {
     }
 }
 
+const fn rate_of(is_favoured: bool) -> Rate {
+    if is_favoured { Rate::Favoured } else { Rate::Full }
+}
+
 fn any_cost(random: &mut SmallRng) -> u64 {
     if random.next_u64().is_multiple_of(4) {
         400 + random.next_u64() % (COST_MAX - 400)
@@ -63,9 +67,9 @@ fn random_history<const TURN: u64>(random: &mut SmallRng) -> Shared<TURN> {
             }
             20 => shared.queue.extract(&|item: &Item| item.number.is_multiple_of(3), &mut removed),
             21 => shared.queue.shed(2, &|_| true, &mut removed),
-            22 => assert_eq!(shared.queue.pop_if(|_| false), None),
-            _ => match shared.queue.pop_if(|_| true) {
-                Some((cost, item)) => {
+            22 => assert_eq!(shared.queue.pop_if(|_| None), None),
+            _ => match shared.queue.pop_if(|item| Some(rate_of(item.number.is_multiple_of(5)))) {
+                Some((cost, _, item)) => {
                     let oldest = model.get_mut(&(item.identity, item.client)).unwrap().remove(0);
                     assert_eq!((item, cost), oldest);
                 }
@@ -108,7 +112,7 @@ fn check_equal_shares<const TURN: u64>() {
         }
         let mut served = [[0; 3]; 3];
         for _ in 0..900 {
-            let (cost, item) = shared.queue.pop_if(|_| true).unwrap();
+            let (cost, _, item) = shared.queue.pop_if(|_| Some(Rate::Full)).unwrap();
             served[item.identity as usize][item.client as usize] += cost;
         }
         let by_identity = served.iter().map(|clients| clients.iter().sum()).collect();
@@ -135,6 +139,24 @@ fn a_light_client_passes_hundreds_of_busy_ones() {
         // At most the turn that has begun is before it.
         let position = shared.position_of(light);
         assert!(position < depth.min(32), "{depth} items each: {position}");
+    }
+}
+
+#[test]
+fn favoured_clients_get_half_together_but_no_less_than_equal_shares() {
+    for (favoured, percent) in [(1, 50), (10, 50), (50, 50), (75, 75)] {
+        let mut shared = Shared::<1>::default();
+        for client in (0..100).cycle().take(200) {
+            shared.push(0, client, 4_000);
+        }
+        let mut served = 0_u32;
+        for _ in 0..10_000 {
+            let judge = |item: &Item| Some(rate_of(item.client < favoured));
+            let (cost, rate, item) = shared.queue.pop_if(judge).unwrap();
+            shared.push(0, item.client, cost);
+            served += u32::from(rate == Rate::Favoured);
+        }
+        assert!((served / 100).abs_diff(percent) <= 2, "{favoured} clients: {served}");
     }
 }
 

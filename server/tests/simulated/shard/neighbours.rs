@@ -11,7 +11,7 @@ const BACKLOG: u64 = 6_000;
 
 /// A client's connection.
 #[derive(Clone)]
-struct Client {
+pub(super) struct Client {
     connection: Arc<Local>,
     label: String,
     /// The ids of the answered requests in their order, and whether each was refused.
@@ -29,16 +29,20 @@ impl ReplySink for Client {
 }
 
 impl Client {
-    fn new(identity: u64, client: u64) -> Self {
+    pub(super) fn new(identity: u64, client: u64) -> Self {
         let connection = Arc::new(Local::new(identity, client));
         Self { connection, label: format!("client-{client}"), answered: Rc::default() }
     }
 
-    fn send(&self, service: &Service, node: u64, commands: Vec<Command>) {
+    pub(super) fn of_program(program: &str, process: u64) -> Self {
+        Self { label: format!("{program}@host:{process}"), ..Self::new(0, process) }
+    }
+
+    pub(super) fn send(&self, service: &Service, node: u64, commands: Vec<Command>) {
         self.ask(service, node, commands.into_iter().map(request).collect());
     }
 
-    fn ask(&self, service: &Service, node: u64, requests: Vec<Request>) {
+    pub(super) fn ask(&self, service: &Service, node: u64, requests: Vec<Request>) {
         let shard = service.shards[&node].clone();
         let client = Rc::new(self.clone());
         let submit = async move {
@@ -50,14 +54,18 @@ impl Client {
     }
 
     /// Sends commands that the log takes, but that leave the state as it is.
-    fn flood(&self, service: &Service, node: u64, count: u64) {
+    pub(super) fn flood(&self, service: &Service, node: u64, count: u64) {
         let who = self.label.clone().into_bytes();
         let key = KEY.to_vec();
         let command = Command::AskYield { key, token: Token(1), who, why: vec![], within_ms: 0 };
         self.send(service, node, vec![command; count as usize]);
     }
 
-    fn served(&self) -> u64 {
+    pub(super) fn answers(&self) -> u64 {
+        self.answered.borrow().len() as u64
+    }
+
+    pub(super) fn served(&self) -> u64 {
         self.answered.borrow().iter().filter(|(_, is_refused)| !is_refused).count() as u64
     }
 }
@@ -69,13 +77,7 @@ fn request(command: Command) -> Request {
 /// Three nodes with a round trip of 4 ms, so that a backlog lasts.
 async fn distant() -> (Service, u64) {
     let (service, leader) = Service::of_three().await;
-    let cluster = &service.cluster;
-    let delay = Duration::from_millis(2);
-    for follower in (1..=3).filter(|node| *node != leader) {
-        let [from, to] = [leader, follower].map(|node| cluster.machine(node).domain);
-        cluster.net.set_delay(from, to, delay, delay);
-        cluster.net.set_delay(to, from, delay, delay);
-    }
+    service.set_round_trips(4);
     (service, leader)
 }
 
@@ -133,8 +135,10 @@ fn an_identity_gains_nothing_by_more_clients() {
 fn a_client_gains_nothing_by_more_connections() {
     run(5, async {
         let (service, leader) = distant().await;
-        let many: Vec<_> =
-            (1..=4).map(|id| Client { label: "one".to_owned(), ..Client::new(0, id) }).collect();
+        // As long as the other label, so that their commands cost the same.
+        let many: Vec<_> = (1..=4)
+            .map(|id| Client { label: "one-of-4".to_owned(), ..Client::new(0, id) })
+            .collect();
         let single = Client::new(0, 5);
         for client in many.iter().chain([&single]) {
             client.flood(&service, leader, BACKLOG);
@@ -149,10 +153,8 @@ fn a_client_gains_nothing_by_more_connections() {
 fn a_program_gains_nothing_by_more_processes_which_share_equally() {
     run(6, async {
         let (service, leader) = distant().await;
-        let process =
-            |id, program| Client { label: format!("{program}@host:{id}"), ..Client::new(0, id) };
-        let job: Vec<_> = (1..=4).map(|id| process(id, "job")).collect();
-        let single = process(5, "service");
+        let job: Vec<_> = (1..=4).map(|id| Client::of_program("job", id)).collect();
+        let single = Client::of_program("service", 5);
         // As after a restart, their first commands name sessions that the node does not know.
         let cancel = Command::Cancel { caller: caller(LeaseId(0), 2), release_if_granted: false };
         for client in job.iter().chain([&single]) {

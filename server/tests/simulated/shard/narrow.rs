@@ -1,0 +1,240 @@
+//! Links with little bandwidth, which a job fills: the bystanders keep their locks and their leader. Long links
+//! stay in full use.
+
+use leasehold_protocol::command::Want;
+use leasehold_protocol::limits::{KEY_LEN_MAX, VALUE_LEN_MAX, WANTS_MAX};
+use leasehold_server::health::{Monitor, Profile};
+use leasehold_server::wal::WalConfig;
+
+use super::neighbours::Client;
+use super::*;
+
+/// In bytes per second.
+const MBIT: u64 = 125_000;
+const TASKS: u64 = 1_000;
+/// Half of the time after which a holder with a TTL of 1 s loses its lock.
+const RENEWAL_MAX: Duration = Duration::from_millis(250);
+
+/// Three nodes that measure their links.
+async fn monitored(round_trip_ms: u64) -> Service {
+    // The longest entries need segments of this length.
+    let wal = WalConfig { segment_len: 1 << 20, ..WalConfig::default() };
+    let cluster = Cluster { wal, ..Cluster::new(3) };
+    cluster.form().await;
+    let mut shards = BTreeMap::new();
+    for (node, machine) in &cluster.machines {
+        let running = cluster.running(*node);
+        let start = async move {
+            let metrics = Metrics::new(1, 1).handle(0);
+            let (shard, _) = start_measured_shard(&running, Token(100).into(), None, &metrics);
+            let monitor = Monitor::<SimEnv> {
+                core: 0,
+                profile: Profile::default(),
+                is_restored: false,
+                groups: vec![running.group],
+                peers: running.peers,
+                wal: running.wal,
+                metrics,
+                clock: SimClock,
+            };
+            drop(SimRt::spawn(monitor.run()));
+            shard
+        };
+        let shard = cluster.world.spawn_in(machine.domain, start).await;
+        shards.insert(*node, shard.expect("nobody kills it"));
+    }
+    let service = Service { cluster, shards };
+    service.set_round_trips(round_trip_ms);
+    sleep_ms(2_000).await;
+    service
+}
+
+/// What the clients have seen while a job ran.
+#[derive(Debug)]
+struct Seen {
+    job_commands_per_s: u64,
+    slowest_renewal: Duration,
+    slowest_light_command: Duration,
+}
+
+impl Service {
+    fn narrow_uplinks(&self, mbit: u64) {
+        for machine in self.cluster.machines.values() {
+            self.cluster.net.narrow_uplink(machine.domain, mbit * MBIT);
+        }
+    }
+
+    async fn time(&self, is_done: impl Fn() -> bool) -> Duration {
+        let began_ns = self.cluster.world.now_ns();
+        until("a bystander is answered", is_done).await;
+        Duration::from_nanos(self.cluster.world.now_ns() - began_ns)
+    }
+
+    /// Keeps `tasks` copies of a command open for this time, beside a holder and a light client.
+    async fn beside_job(&self, command: &Command, tasks: u64, time_ms: u64) -> Seen {
+        let (leader, leadership) = self.cluster.leader().await;
+        let lease = self.open_for(leader, 60_000).await;
+        let (job, light) = (Client::new(0, 1), Client::new(0, 2));
+        let (mut slowest_renewal, mut slowest_light_command) = Default::default();
+        let work = async {
+            let mut sent = 0;
+            for _ in 0..time_ms {
+                let missing = tasks + job.served() - sent;
+                job.send(self, leader, vec![command.clone(); missing as usize]);
+                sent += missing;
+                sleep_ms(1).await;
+            }
+        };
+        let stand_by = async {
+            for round in 1.. {
+                sleep_ms(20).await;
+                let renewal = self.renew(leader, lease);
+                let took = self.time(|| renewal.renewal().is_some()).await;
+                slowest_renewal = took.max(slowest_renewal);
+                assert_eq!(renewal.renewal(), Some(Ok(())), "after {took:?}");
+                light.flood(self, leader, 1);
+                let took = self.time(|| light.served() == round).await;
+                slowest_light_command = took.max(slowest_light_command);
+            }
+        };
+        SimRt::select2(work, stand_by).await;
+        assert_eq!(self.cluster.leader_now(), Some((leader, leadership)));
+        let job_commands_per_s = job.served() * 1_000 / time_ms;
+        let seen = Seen { job_commands_per_s, slowest_renewal, slowest_light_command };
+        println!("{seen:?}");
+        seen
+    }
+}
+
+/// The jobs' commands name no session, so the log takes them, but the state stays small.
+fn acquire_with(value_len: usize) -> Command {
+    plain::acquire(caller(LeaseId(0), 1), KEY, vec![7; value_len], 0)
+}
+
+fn set_large_value() -> Command {
+    let (caller, key) = (caller(LeaseId(0), 1), KEY.to_vec());
+    Command::SetValue { caller, key, token: Token(1), value: vec![7; VALUE_LEN_MAX] }
+}
+
+fn acquire_most_keys() -> Command {
+    let want = |number| Want {
+        key: format!("{number:0KEY_LEN_MAX$}").into_bytes(),
+        mode: Mode::EXCLUSIVE,
+        limit: 0,
+        reentrant: false,
+    };
+    plain::acquire_all(caller(LeaseId(0), 1), (0..WANTS_MAX).map(want).collect(), 0, 0)
+}
+
+/// Checks a job whose commands have about `len` bytes, on uplinks of this bandwidth.
+fn fill_uplinks(mbit: u64, round_trip_ms: u64, command: Command, len: u64, time_ms: u64) {
+    run(1, async move {
+        let service = monitored(round_trip_ms).await;
+        service.narrow_uplinks(mbit);
+        let tasks = TASKS.min(4_000_000 / len);
+        let seen = service.beside_job(&command, tasks, time_ms).await;
+        assert!(seen.slowest_renewal < RENEWAL_MAX, "{seen:?}");
+        assert!(seen.slowest_light_command < 2 * RENEWAL_MAX, "{seen:?}");
+        let to_each_follower = mbit * MBIT / 2;
+        assert!(seen.job_commands_per_s * len > to_each_follower * 2 / 3, "{seen:?}");
+    });
+}
+
+#[test]
+fn large_values_on_10_mbit_cost_nobody_a_lock() {
+    fill_uplinks(10, 1, acquire_with(VALUE_LEN_MAX), 4_150, 5_000);
+}
+
+#[test]
+fn changes_of_values_on_2_mbit_cost_nobody_a_lock() {
+    fill_uplinks(2, 1, set_large_value(), 4_150, 5_000);
+}
+
+#[test]
+fn acquires_of_many_keys_on_10_mbit_cost_nobody_a_lock() {
+    fill_uplinks(10, 1, acquire_most_keys(), 33_500, 5_000);
+}
+
+#[test]
+fn small_commands_on_2_mbit_cost_nobody_a_lock() {
+    fill_uplinks(2, 1, acquire_with(16), 60, 4_000);
+}
+
+#[test]
+fn a_link_that_is_both_long_and_narrow_costs_nobody_a_lock() {
+    fill_uplinks(10, 20, acquire_with(VALUE_LEN_MAX), 4_150, 3_000);
+}
+
+#[test]
+fn a_light_client_waits_little_on_a_full_link_of_100_mbit() {
+    run(2, async {
+        let service = monitored(1).await;
+        service.narrow_uplinks(100);
+        let seen = service.beside_job(&acquire_with(VALUE_LEN_MAX), TASKS, 3_000).await;
+        assert!(seen.slowest_light_command < Duration::from_millis(60), "{seen:?}");
+        assert!(seen.job_commands_per_s > 1_400, "{seen:?}");
+    });
+}
+
+#[test]
+fn a_leader_that_is_elected_on_full_links_does_not_take_them_for_long_ones() {
+    run(3, async {
+        let service = monitored(1).await;
+        service.narrow_uplinks(10);
+        let command = acquire_with(VALUE_LEN_MAX);
+        service.beside_job(&command, TASKS, 2_000).await;
+        let (old, _) = service.cluster.leader().await;
+        service.cluster.kill(old);
+        service.cluster.leader_but(old).await;
+        let seen = service.beside_job(&command, TASKS, 2_000).await;
+        assert!(seen.slowest_renewal < RENEWAL_MAX, "{seen:?}");
+    });
+}
+
+#[test]
+fn a_narrow_link_to_one_follower_slows_nobody() {
+    run(4, async {
+        let service = monitored(1).await;
+        let (leader, _) = service.cluster.leader().await;
+        let [from, to] = [leader, leader % 3 + 1].map(|node| service.cluster.machine(node).domain);
+        service.cluster.net.clog(from, to, 2 * MBIT);
+        let seen = service.beside_job(&acquire_with(VALUE_LEN_MAX), 10, 500).await;
+        assert!(seen.slowest_light_command < Duration::from_millis(10), "{seen:?}");
+        assert!(seen.job_commands_per_s > 2_000, "{seen:?}");
+    });
+}
+
+/// Checks that most of a job's tasks get an answer in each round trip.
+async fn assert_full_use(service: &Service, round_trip_ms: u64) {
+    let seen = service.beside_job(&acquire_with(16), TASKS, 25 * round_trip_ms).await;
+    assert!(seen.job_commands_per_s > TASKS * 1_000 / round_trip_ms * 2 / 3, "{seen:?}");
+}
+
+#[test]
+fn a_long_link_is_used_in_full() {
+    run(5, async { assert_full_use(&monitored(20).await, 20).await });
+}
+
+#[test]
+fn a_link_whose_delay_has_risen_is_used_in_full() {
+    run(6, async {
+        let service = monitored(1).await;
+        service.set_round_trips(60);
+        service.beside_job(&acquire_with(16), TASKS, 1_500).await;
+        assert_full_use(&service, 60).await;
+    });
+}
+
+#[test]
+fn a_far_follower_is_used_in_full_if_the_near_one_gets_no_large_packets() {
+    run(7, async {
+        let service = monitored(40).await;
+        let (leader, _) = service.cluster.leader().await;
+        let [from, to] = [leader, leader % 3 + 1].map(|node| service.cluster.machine(node).domain);
+        service.cluster.net.reset_delay(from, to);
+        service.cluster.net.reset_delay(to, from);
+        service.cluster.net.drop_large_packets(from, to);
+        sleep_ms(6_000).await;
+        assert_full_use(&service, 40).await;
+    });
+}
