@@ -6,6 +6,8 @@
 //!
 //! The link to the leader has a limited number of places. A client gets a further one only while it has fewer
 //! than twice as many as are free. So some always remain for the clients that have few.
+//! Large requests could still fill the link, and delay this node's answers to heartbeats. So they also need room in
+//! a window of bytes. A refusal names the leader, to which the client can send them itself.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
+use super::byte_window::ByteWindow;
 use super::slot::{Recipient, Slot};
 use super::{Shard, is_urgent};
 use crate::admin::Counter;
@@ -31,6 +34,8 @@ use crate::reply::ReplyTo;
 
 /// How long to wait for answers that a replaced leader may still send.
 const LAST_WORDS: Duration = Duration::from_millis(50);
+/// Up to this length, the number of places limits the bytes enough.
+const SMALL_LEN_MAX: usize = 512;
 
 /// Splits the body of a forwarded request into the edition of the policy and the rest.
 pub fn split_edition(body: &[u8]) -> (u64, &[u8]) {
@@ -77,6 +82,35 @@ impl Drop for Place<'_> {
                 count.remove();
             }
         }
+    }
+}
+
+/// The large requests that a node has forwarded, and that are not answered yet.
+#[derive(Default)]
+pub(super) struct LargeRequests {
+    bytes: Cell<usize>,
+    window: RefCell<ByteWindow>,
+}
+
+/// Counts one of them until it is dropped.
+struct LargeRequest<'a> {
+    all: &'a LargeRequests,
+    len: usize,
+}
+
+impl LargeRequests {
+    fn admit(&self, len: usize) -> Result<LargeRequest<'_>, PeerError> {
+        if self.bytes.get() >= self.window.borrow().size() {
+            return Err(PeerError::Busy);
+        }
+        self.bytes.update(|bytes| bytes + len);
+        Ok(LargeRequest { all: self, len })
+    }
+}
+
+impl Drop for LargeRequest<'_> {
+    fn drop(&mut self) {
+        self.all.bytes.update(|bytes| bytes - self.len);
     }
 }
 
@@ -163,17 +197,25 @@ impl<E: Env> Shard<E> {
             if has_its_share && !is_urgent(request) {
                 return Err(PeerError::Busy);
             }
-            let answer = {
+            let (answer, large) = {
                 let mut body = match edition {
                     0 => vec![request.kind()],
                     _ => [&[EDITION_MARK][..], &edition.to_le_bytes(), &[request.kind()]].concat(),
                 };
                 request.encode_body(&mut body);
+                let is_large =
+                    body.len() > SMALL_LEN_MAX && client.is_some() && !is_urgent(request);
+                let large = is_large.then(|| self.large_forwarded.admit(body.len())).transpose()?;
                 let write = |out: &mut Vec<u8>| out.extend_from_slice(&body);
-                self.peers.queue(&connection, peer::FORWARD, None, write)?
+                (self.peers.queue(&connection, peer::FORWARD, None, write)?, large)
             };
             queued.set(true);
-            answer.await
+            let bytes = answer.await?;
+            if let Some(large) = large {
+                let (now, times) = (self.clock.now(), self.group.commit_times());
+                large.all.window.borrow_mut().committed(large.len, now, times.on_empty_links);
+            }
+            Ok(bytes)
         };
         let asked = E::Rt::timeout(timeout, asked);
         let answer = match E::Rt::select2(asked, self.is_given_up(leader)).await {

@@ -182,6 +182,7 @@ pub struct Shard<E: Env> {
     proposer: RefCell<Proposer>,
     /// The number of each client's requests that this node has forwarded, and that are not answered yet.
     forwarded: RefCell<BTreeMap<u64, usize>>,
+    large_forwarded: forward::LargeRequests,
     /// Raised when a command is queued or a proposal ends.
     work: Notify,
     /// Wakes the deadline sweeper when the first request arrives.
@@ -264,6 +265,7 @@ impl<E: Env> Shard<E> {
             cleanup: Cleanup::default(),
             proposer: RefCell::default(),
             forwarded: RefCell::default(),
+            large_forwarded: forward::LargeRequests::default(),
             work: Notify::new(),
             deadline_sweep: Notify::new(),
             under_way: Rc::new(()),

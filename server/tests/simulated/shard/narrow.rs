@@ -100,9 +100,7 @@ impl Service {
         SimRt::select2(work, stand_by).await;
         assert_eq!(self.cluster.leader_now(), Some((leader, leadership)));
         let job_commands_per_s = job.served() * 1_000 / time_ms;
-        let seen = Seen { job_commands_per_s, slowest_renewal, slowest_light_command };
-        println!("{seen:?}");
-        seen
+        Seen { job_commands_per_s, slowest_renewal, slowest_light_command }
     }
 }
 
@@ -188,6 +186,32 @@ fn a_leader_that_is_elected_on_full_links_does_not_take_them_for_long_ones() {
         service.cluster.leader_but(old).await;
         let seen = service.beside_job(&command, TASKS, 2_000).await;
         assert!(seen.slowest_renewal < RENEWAL_MAX, "{seen:?}");
+    });
+}
+
+#[test]
+fn large_values_through_the_last_follower_cost_nobody_a_lock() {
+    run(8, async {
+        let service = monitored(1).await;
+        service.narrow_uplinks(10);
+        let (leader, _) = service.cluster.leader().await;
+        let follower = leader % 3 + 1;
+        service.cluster.kill(follower % 3 + 1);
+        // The link to the leader is open before the flood.
+        service.open(follower).await;
+        let job = Client::new(0, 3);
+        let flood = async {
+            loop {
+                sleep_ms(300).await;
+                job.send(&service, follower, vec![acquire_with(VALUE_LEN_MAX); 200]);
+            }
+        };
+        let watch = async {
+            let seen = service.beside_job(&acquire_with(0), 1, 1_500).await;
+            assert!(seen.slowest_renewal < RENEWAL_MAX, "{seen:?}");
+        };
+        SimRt::select2(flood, watch).await;
+        assert!(job.served() > 0);
     });
 }
 
