@@ -30,7 +30,6 @@ async fn monitored(round_trip_ms: u64) -> Service {
             let monitor = Monitor::<SimEnv> {
                 core: 0,
                 profile: Profile::default(),
-                is_restored: false,
                 groups: vec![running.group],
                 peers: running.peers,
                 wal: running.wal,
