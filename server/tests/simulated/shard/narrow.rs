@@ -154,7 +154,7 @@ fn acquires_of_many_keys_on_10_mbit_cost_nobody_a_lock() {
 
 #[test]
 fn small_commands_on_2_mbit_cost_nobody_a_lock() {
-    fill_uplinks(2, 1, acquire_with(16), 60, 4_000);
+    fill_uplinks(2, 1, acquire_with(16), 100, 4_000);
 }
 
 #[test]
