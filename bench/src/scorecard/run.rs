@@ -24,7 +24,7 @@ use crate::apart::Apart;
 /// The time in which the load settles, and which is not measured.
 const WARM_UP: Duration = Duration::from_millis(200);
 const BEFORE_EVENT: Duration = Duration::from_millis(700);
-/// The time in which all clients of a flood arrive.
+/// The time in which a flood fills the nodes.
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 /// An administrator who gets no answer counts with this time.
 const ADMIN_PATIENCE: Duration = Duration::from_secs(1);

@@ -52,7 +52,8 @@ impl Role {
             Self::FewHolders => 100,
             Self::Processes | Self::Newcomers => 200,
             Self::Flood => 500,
-            Self::Holders | Self::Settlers => 600,
+            Self::Holders => 600,
+            Self::Settlers => 900,
         }
     }
 }
