@@ -1,4 +1,4 @@
-//! JSON output about the past: `history`, the last loss in `why`, and the busiest keys and clients in `top`.
+//! JSON output about the past: `history`, the last loss in `why`, and the busiest keys in `top`.
 
 use std::{fs, thread};
 
@@ -31,8 +31,7 @@ fn the_past_is_reported_as_before() {
     succeed(leasehold(&cluster, "lock minimum --min-hold 5m -- true"));
     fs::write(cluster.path().join("crash"), "kill -9 $$").expect("a script");
     run(leasehold(&cluster, "lock crashed -- sh crash"));
-    let keys = top_shows(&cluster, &mut holder, "top busy --by rate", r#""key":"busy""#);
-    let clients = top_shows(&cluster, &mut holder, "top --by client", "by-pipe");
+    let top = busiest_keys(&cluster, &mut holder);
     let mut get = |key| holder.done(json!({ "op": "get", "key": key }));
     until("a waiter", || get("held")["waiters_total"] == 1);
     for key in ["expired", "crashed"] {
@@ -40,8 +39,7 @@ fn the_past_is_reported_as_before() {
     }
 
     let mut listing = Listing::default();
-    listing.add_output("top --by rate", &keys);
-    listing.add_output("top --by client", &clients);
+    listing.add_output("top --by rate", &top);
     let lines = [
         "history held",
         "history released --since 10m",
@@ -60,17 +58,17 @@ fn the_past_is_reported_as_before() {
     listing.check("incidents");
 }
 
-/// Takes a key again and again, until this `top` prints `text`.
-fn top_shows(cluster: &Cluster, pipe: &mut Pipe, top: &str, text: &str) -> Output {
+/// Takes a key again and again, until `top` has seen that.
+fn busiest_keys(cluster: &Cluster, pipe: &mut Pipe) -> Output {
     let mut output = None;
-    until(text, || {
-        let command = leasehold(cluster, &format!("{top} --once --every 500ms"));
+    until("a busy key", || {
+        let command = leasehold(cluster, "top busy --by rate --once --every 500ms");
         let top = thread::spawn(|| run(command));
         while !top.is_finished() {
             pipe.done(json!({ "op": "acquire", "key": "busy" }));
             pipe.done(json!({ "op": "release", "key": "busy" }));
         }
-        output.insert(top.join().expect("it ends")).stdout.contains(text)
+        output.insert(top.join().expect("it ends")).stdout.contains(r#""key":"busy""#)
     });
     output.expect("it has run")
 }

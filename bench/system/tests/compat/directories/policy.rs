@@ -8,7 +8,7 @@ use leasehold_harness::process::beside_others;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Site;
+use super::{Site, until};
 use crate::listing::{LAST_RELEASE, Listing};
 use crate::run::{Running, succeed};
 
@@ -97,6 +97,10 @@ fn the_backup_restores_the_policy() {
         let mut restore = site.on_host("127.0.0.1", "restore --old-cluster-silent-for=1h");
         restore.arg("--from").arg(frozen(release).join("backup"));
         succeed(restore);
+        let closed = Running::start(site.on_host("127.0.0.1", &format!("start {FIRST_FILES}")));
+        let reopen = || site.client("clients/ops", "reopen --access-is-current");
+        until("it is reopened", || reopen().code == 0);
+        assert_eq!(closed.terminate().code, 0);
         start(release, &site);
     }
 }
