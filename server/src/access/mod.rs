@@ -45,9 +45,6 @@ use self::quota::{REFILL_MS, Seats, Upkeep};
 pub use self::usage::{Resource, Usage};
 use crate::admin::{ByTenant, Counter, Metrics};
 
-/// An identity may have as many provisional connections as its quota, and at least this many.
-const PROVISIONAL_MIN: u32 = 64;
-
 /// The permissions of this process, shared by its cores.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
@@ -73,8 +70,6 @@ struct Source {
     connections: Seats,
     /// Those of them that could make room.
     idle: Seats,
-    /// Further connections beyond the quota, which have not shown yet that they need a place.
-    provisional: Seats,
     watches: Seats,
 }
 
@@ -96,15 +91,6 @@ impl Layers {
     }
 }
 
-/// Whether a client has met the cluster before. Only then can it hold a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
-    /// This is its first connection.
-    First,
-    /// Its hello names the cluster.
-    Return,
-}
-
 /// A client that has shown who it is.
 #[derive(Clone, Debug)]
 pub struct Principal {
@@ -118,8 +104,8 @@ pub struct Principal {
     watches: Seats,
     upkeep: Arc<Upkeep>,
     /// Shared by the copies of this value, all of which belong to one connection.
-    _seat: Arc<Seat>,
-    /// Whether the connection is provisional, because its identity's quota was used up.
+    _seat: Option<Arc<Seat>>,
+    /// Whether the connection has no seat, because its identity's quota was used up.
     pub is_over_quota: bool,
 }
 
@@ -146,7 +132,6 @@ impl Access {
             period,
             connections,
             idle: Seats::default(),
-            provisional: Seats::default(),
             watches,
         };
         Self { source: Some(Arc::new(source)), ..Self::default() }
@@ -289,24 +274,14 @@ impl Access {
 
     /// Returns who a client is; `None` if this node does not ask.
     pub fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Option<Principal>, ErrorReply> {
-        self.identify_as(remote, token, Arrival::First)
-    }
-
-    /// Like `identify`, for any kind of arrival.
-    pub fn identify_as(
-        &self,
-        remote: &Remote,
-        token: &[u8],
-        arrival: Arrival,
-    ) -> Result<Option<Principal>, ErrorReply> {
         remote.check_certificate(None).map_err(|why| self.dismiss(None, remote, why))?;
         let Some(source) = &self.source else { return Ok(None) };
-        let principal = source.identify(remote, token, arrival)?;
+        let principal = source.identify(remote, token)?;
         audit::connected(&principal, remote);
         Ok(Some(principal))
     }
 
-    /// Counts a provisional connection towards its identity's quota. That is then exceeded, until an idle
+    /// Counts a connection without a seat towards its identity's quota. That is then exceeded, until an idle
     /// connection sees the surplus and ends. Returns false if there is no such connection.
     pub fn settle(&self, client: &mut Principal) -> bool {
         let Some(source) = self.source.as_ref().filter(|_| client.is_over_quota) else {
@@ -314,7 +289,7 @@ impl Access {
         };
         let max = source.connections_with_idle(&client.identity);
         let Some(seat) = source.connections.take(&client.identity, 1, max) else { return false };
-        *client = Principal { _seat: Arc::new(seat), is_over_quota: false, ..client.clone() };
+        *client = Principal { _seat: Some(Arc::new(seat)), is_over_quota: false, ..client.clone() };
         true
     }
 
@@ -424,12 +399,7 @@ impl Source {
         identity.quota.connections.saturating_add(self.idle.taken(identity))
     }
 
-    fn identify(
-        &self,
-        remote: &Remote,
-        token: &[u8],
-        arrival: Arrival,
-    ) -> Result<Principal, ErrorReply> {
+    fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Principal, ErrorReply> {
         let turn_away = |identity: &str, code, why: String| {
             let credential = Credential::of(remote, token).ok();
             audit::turned_away(identity, credential.as_ref(), remote.address, &why);
@@ -459,24 +429,9 @@ impl Source {
         remote.check_certificate(Some(&identity)).map_err(revoked)?;
         let max = identity.quota.connections;
         let seat = self.connections.take(&identity, 1, max);
-        let is_over_quota = seat.is_none();
-        let provisional_seat = || {
-            let could_get_room =
-                self.connections.taken(&identity) < self.connections_with_idle(&identity);
-            // A client that reconnects may hold a lock, and its broken connections may still look alive. An
-            // administrator must get in even as a new client.
-            let is_admitted = arrival == Arrival::Return || (identity.admin && could_get_room);
-            let seats_max = max.max(PROVISIONAL_MIN);
-            is_admitted.then(|| self.provisional.take(&identity, 1, seats_max))?
-        };
-        let Some(seat) = seat.or_else(provisional_seat) else {
-            identity.count(ByTenant::OverQuota, 1);
-            let name = &identity.name;
-            let text = format!("{name} has as many connections to this node as it may have: {max}");
-            return Err(turn_away(name, ErrorCode::QUOTA_REACHED, text));
-        };
-        let (watches, upkeep) = (self.watches.clone(), Upkeep::beside(identity.quota.rate));
-        let (upkeep, seat) = (Arc::new(upkeep), Arc::new(seat));
+        let (is_over_quota, seat) = (seat.is_none(), seat.map(Arc::new));
+        let (watches, upkeep) =
+            (self.watches.clone(), Arc::new(Upkeep::beside(identity.quota.rate)));
         let is_rescuer = self.rescuer(&credential).is_some();
         Ok(Principal {
             credential,

@@ -47,7 +47,7 @@ fn principal(name: &str, permissions: &Permissions) -> Principal {
         is_rescuer: false,
         watches,
         upkeep,
-        _seat: Arc::new(seat),
+        _seat: Some(Arc::new(seat)),
         is_over_quota: false,
     }
 }

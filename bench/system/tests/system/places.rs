@@ -292,6 +292,8 @@ fn dead_connections_that_fill_a_quota_keep_no_holder_out() {
     // To the node, they look like those of living holders.
     let _dead: Vec<_> = (0..3).map(|_| node.try_renew(node.id, "leaky", &holder)).collect();
     node.expect_renewals("leaky", &holder);
+    let _more_dead = node.crowd(&holder);
+    node.expect_renewals("leaky", &holder);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use leasehold_protocol::reply::ErrorReply;
 use leasehold_protocol::request::ClientHello;
 
 use super::Connection;
-use crate::access::{Arrival, Credential, Local, Pass, Presence, Shown, number_of};
+use crate::access::{Credential, Local, Pass, Presence, Shown, number_of};
 use crate::env::MonoTime;
 
 /// The terms under which a connection is served.
@@ -51,7 +51,7 @@ impl Admission {
 impl Connection {
     /// Finds out who the client is.
     pub(super) fn admit(&self, hello: &ClientHello) -> Result<(), ErrorReply> {
-        let principal = self.access.identify_as(&self.remote, &hello.auth, Arrival::Return)?;
+        let principal = self.access.identify(&self.remote, &hello.auth)?;
         let credential = principal.as_ref().map(|principal| principal.credential.clone());
         if credential.is_some() || self.remote.certificate.is_some() {
             let shown = Arc::new(Shown { credential, remote: self.remote.clone() });
