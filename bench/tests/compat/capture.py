@@ -90,6 +90,7 @@ class Cluster:
         env = {
             "LEASEHOLD_ENDPOINTS": ",".join(self.client[node] for node in self.members),
             "LEASEHOLD_SECRET_FILE": str(self.secret),
+            "LEASEHOLD_DISPOSABLE": "1",
             "USER": "operator",
         }
         command = [str(self.programs / program), *args]

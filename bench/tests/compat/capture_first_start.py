@@ -1,5 +1,5 @@
-"""Captures a cluster with `first-start-file`: its directory of `init`, and the data directory of a
-node that has started without that file, and so waits. Needs openssl. See README.md.
+"""Captures a new installation: its directory of `init`, and the data directory of a
+node that waits for an operator to open it. Needs openssl. See README.md.
 
 Usage: capture_first_start.py PROGRAMS_DIR RELEASE_DIR
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from capture import store, wait_until
 from capture_init import Site
-from capture_policy import NODE, Cluster
+from capture_policy import Cluster
 
 
 def is_waiting(cluster: Cluster) -> bool:
@@ -27,7 +27,6 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as root:
         site = Site(programs, Path(root, "site"), "127.0.0.1 --tenant app")
         site.store(release / "init/first-start")
-        (site.root / NODE / "first-start").unlink()
         cluster = Cluster(programs, site, Path(root, "node1"))
         with cluster.started():
             wait_until("the quarantine", lambda: is_waiting(cluster))

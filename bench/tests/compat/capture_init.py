@@ -119,10 +119,10 @@ def withdraw_credentials(site: Site) -> None:
     for tenant in ("renewed", "listed", "revoked", "removed", "reused", "rotated"):
         site.keep(tenant)
     site.run("tenant renew renewed")
-    site.run("tenant renew listed", "cert revoke earlier/listed/client.pem")
-    site.run("tenant revoke revoked", "tenant renew revoked")
-    site.run("tenant remove removed")
-    site.run("tenant token rotated", "tenant token rotated --finish")
+    site.run("tenant renew listed", "cert revoke earlier/listed/client.pem --no-apply")
+    site.run("tenant revoke revoked --no-apply", "tenant renew revoked")
+    site.run("tenant remove removed --no-apply")
+    site.run("tenant token rotated", "tenant token rotated --finish --no-apply")
     # After a removal by hand, only the line `#!certificates-since` keeps the certificate out.
     shutil.rmtree(site.root / "clients/reused")
     file = site.root / "nodes/127.0.0.1/permissions.toml"

@@ -40,6 +40,7 @@ class Cluster:
     @contextmanager
     def running(self, snapshot_entries: int) -> Iterator[None]:
         with self.started(snapshot_entries):
+            self.ask("end-quarantine --timeout 1m")
             self.ask("status --wait-healthy --timeout 1m")
             yield
 

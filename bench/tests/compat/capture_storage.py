@@ -53,6 +53,7 @@ def run(cluster: Cluster, stack: ExitStack) -> Json:
         return [member["node"] for member in members if member["standing"] == "voter"]
 
     founders = [started(node) for node in NODES]
+    cluster.ask("end-quarantine --timeout 1m")
     cluster.ask("status --wait-healthy --timeout 1m")
     cluster.apply("tenant revoke revoked")
     ancestor = cluster.ask("policy show")["cluster_id"]

@@ -815,9 +815,8 @@ pub const KEYS: &[Key] = &[
         unit: "connections",
         range: "1..=1000000",
         summary: "Maximum number of client connections",
-        details: "At the limit, the node closes a connection that has not sent its hello yet, or an idle one. \
-            If there is none, it refuses a new client, unless its permissions make it an administrator, with \
-            `too_many_connections`. The node raises its limit \
+        details: "At the limit, the node closes an idle connection. If there is none, it refuses a new client with \
+            `too_many_connections`. Renewals, releases and administrators use a reserve beyond the limit. The node raises its limit \
             on open files (`ulimit -n`) as far as it may. If that is not enough, it logs a warning \
             and accepts fewer clients, to leave file descriptors for its disk and its peers.",
         put: put!(process.client_connections_max = |text| number(text, 1, 1_000_000)),

@@ -62,7 +62,7 @@ pub fn remedy(problem: &Problem) -> &'static str {
     // The node has read that file already, so no reload helps.
     if problem.text.contains(PERMISSIONS_IGNORED) {
         return "run `leaseholdd tenant apply` with the newest directory of `init`, or `leasehold policy apply`; \
-                until then, what that file revokes still works";
+                until then, its other changes do not count";
     }
     if problem.is_difference() {
         return "give all nodes the same files, and reload or restart them";

@@ -150,7 +150,7 @@ fn tenants_change_and_withdrawn_credentials_stay_refused() {
         assert_eq!(node.terminate().code, 0);
 
         // Only the ledger knows this tenant's earlier certificate.
-        site.change("tenant remove renewed");
+        site.change("tenant remove renewed --no-apply");
         for args in
             ["tenant add removed", "tenant renew listed", "tenant token reused", "node renew 1"]
         {

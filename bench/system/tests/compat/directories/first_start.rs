@@ -29,23 +29,10 @@ fn start_waiting(site: &Site) -> Running {
 }
 
 #[test]
-fn a_valid_file_permits_one_start_without_a_quarantine() {
+fn a_valid_file_opens_nothing_but_an_operator_does() {
     let _slot = beside_others();
     let site = unpack();
-    let node = site.start();
-    site.assert_admitted("clients", &["app"]);
-    assert_eq!(node.terminate().code, 0);
-    assert!(!site.path(FILE).exists());
-
-    fs::remove_dir_all(site.path("data")).expect("removed");
-    start_waiting(&site);
-}
-
-#[test]
-fn an_expired_file_gives_a_quarantine_that_an_operator_can_end() {
-    let _slot = beside_others();
-    let site = unpack();
-    fs::write(site.path(FILE), site.read(FILE).replace(UNTIL, "1700000000")).expect("writable");
+    assert!(site.read(FILE).contains(UNTIL));
     let _node = start_waiting(&site);
 
     let mut listing = Listing::default();
