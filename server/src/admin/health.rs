@@ -119,7 +119,6 @@ pub struct Health {
     phase: AtomicU8,
     shards: Box<[Shard]>,
     vitals: Box<[VitalCells]>,
-    expected_commit_ns: AtomicU64,
     /// The sets of voters of each core's shards.
     voters: Box<[RwLock<VoterSets>]>,
     /// Cores only try this lock, so they never wait for it.
@@ -143,7 +142,6 @@ impl Health {
             phase,
             shards,
             vitals,
-            expected_commit_ns: AtomicU64::new(0),
             voters,
             published,
             settings,
@@ -166,16 +164,6 @@ impl Health {
             added_patience: one.added_patience.max(other.added_patience),
         };
         self.vitals.iter().map(|cells| cells.get(now)).fold(Vitals::default(), worse)
-    }
-
-    /// Returns how long the links and disks need for a commit of this node; zero until they are measured.
-    pub fn expected_commit(&self) -> Duration {
-        Duration::from_nanos(self.expected_commit_ns.load(Ordering::Relaxed))
-    }
-
-    /// Stores that time for all cores.
-    pub fn set_expected_commit(&self, time: Duration) {
-        self.expected_commit_ns.store(time.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// Stores the sets of voters of a core's shards. A core can wait here, but only for a copy of a few

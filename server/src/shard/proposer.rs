@@ -1,5 +1,6 @@
 //! Decides which commands enter the log, and when. One entry carries the commands that arrived while
-//! earlier proposals were in flight, as far as the windows for work and for bytes have room. A lone command is proposed at once.
+//! earlier proposals were in flight, as far as the windows for work and for bytes have room. A lone command is
+//! proposed at once.
 //!
 //! A client with only a few commands does not wait for room in a full window: one small proposal at a time may
 //! exceed it. That costs the others at most one entry per commit.
@@ -356,6 +357,7 @@ mod tests {
     #[test]
     fn the_commands_of_one_entry_are_in_the_order_of_their_arrival() {
         let mut proposer = Proposer::default();
+        proposer.byte_window.committed(BATCH_LEN_MAX, MonoTime(0), Duration::ZERO);
         let senders =
             [1, 1, 1, 2, 1, 3, 2].map(|identity| Some(Sender { identity, ..Sender::default() }));
         for sender in senders {

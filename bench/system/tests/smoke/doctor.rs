@@ -61,7 +61,7 @@ fn a_new_node_passes_all_checks_and_nothing_is_left_behind() {
     assert!(succeeds(doctor()).contains("\nok      certificates tls-cert: "));
     let node = fs::read_dir(home.path().join("leasehold/nodes")).expect("readable").next();
     let files = fs::read_dir(node.expect("one").expect("readable").path()).expect("readable");
-    assert_eq!(files.count(), 8);
+    assert_eq!(files.count(), 7);
 }
 
 #[test]

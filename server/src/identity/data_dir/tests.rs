@@ -272,7 +272,7 @@ fn the_largest_numbers_in_stored_files_do_not_overflow() {
     // A peer's report can have any bound.
     let heritage = Heritage { token_bound: u64::MAX, ..open().unwrap().heritage().clone() };
     let (token_base, restored) = heritage.terms(None);
-    assert_eq!((token_base, restored.quarantine_ms), (u64::MAX, u32::MAX));
+    assert_eq!((token_base, restored.quarantine_ms), (u64::MAX, (1 << 30) - 1));
 
     file::replace(dir.path(), BOOT, &file::encode(FileKind::Boot, &[0xff; 8])).unwrap();
     assert!(open().unwrap_err().to_string().contains("boot number cannot rise"));

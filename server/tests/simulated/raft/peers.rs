@@ -297,7 +297,7 @@ fn another_directory_under_a_known_node_id_is_refused_and_told() {
         let two = start(&net, identity(2), &addr(2));
         two.peers.set_disk(NodeId(1), disk_id(1));
         refused_with(&ask(&wiped, 2).await, "the other side refuses this node");
-        refused_with(&ask(&two, 1).await, "takes no part until it is admitted");
+        refused_with(&ask(&two, 1).await, "foreign directory takes no part");
         assert!(wiped.echo.asked.borrow().is_empty() && two.echo.asked.borrow().is_empty());
     });
 }

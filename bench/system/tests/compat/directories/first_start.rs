@@ -17,13 +17,13 @@ fn unpack() -> Site {
     Site::unpack(RELEASE, "first-start")
 }
 
-/// Starts the node, which must refuse locks and name the command that ends the wait.
-fn start_waiting(site: &Site) -> Running {
+/// Starts the node, which must refuse locks with this text.
+fn start_waiting(site: &Site, why: &str) -> Running {
     let node = Running::start(site.on_host("127.0.0.1", "start"));
     until("the node waits", || {
         let output = site.client("clients/app", "lock app/a --try -- true");
         assert_ne!(output.code, 0, "it has granted a lock");
-        output.stderr.contains("end-quarantine")
+        output.stderr.contains(why)
     });
     node
 }
@@ -33,7 +33,7 @@ fn a_valid_file_opens_nothing_but_an_operator_does() {
     let _slot = beside_others();
     let site = unpack();
     assert!(site.read(FILE).contains(UNTIL));
-    let _node = start_waiting(&site);
+    let _node = start_waiting(&site, "end-quarantine");
 
     let mut listing = Listing::default();
     let waiter = Running::start(site.command("clients/app", "--json lock app/b -- true"));
@@ -65,7 +65,7 @@ fn end_stored_quarantine(release: &str) {
     crate::stored::unpack(&files, &frozen, &site.path("")).expect("a copy");
     fs::rename(site.path("node1"), site.path("data")).expect("it was captured");
 
-    let _node = start_waiting(&site);
+    let _node = start_waiting(&site, "quarantined");
     let output = site.client("clients/ops", "end-quarantine --yes");
     assert_eq!(output.code, 0, "{output:?}");
     site.assert_admitted("clients", &["app"]);

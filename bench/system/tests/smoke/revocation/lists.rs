@@ -75,7 +75,7 @@ fn a_ca_with_a_p521_or_ml_dsa_key_can_revoke() {
         site.write("ca-key.pem", site.ca.issuer.key().serialize_pem());
         site.publish_as("crl.pem", site.ca.list(1, &[]));
         let mut revoke = Command::new(process::binary("leaseholdd").unwrap());
-        revoke.args(["cert", "revoke", "leaked.pem", "--dir", "."]);
+        revoke.args(["cert", "revoke", "leaked.pem", "--no-apply", "--dir", "."]);
         revoke.current_dir(site.keys.path(".")).succeeds();
         site.assert_revoked(&site.start(1, None));
     }
