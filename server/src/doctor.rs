@@ -23,6 +23,7 @@ use leasehold_protocol::ids::DiskId;
 use serde::Serialize;
 
 pub use self::machine::unreadable_files;
+pub use self::membership::other_peers;
 pub use self::owners::{closed_data, started_by_root};
 pub use self::policy::against_policy;
 pub use self::running::older_list;
@@ -110,6 +111,7 @@ impl Report {
         }
         let has_cluster = dir.as_ref().is_ok_and(|dir| dir.has_cluster);
         findings.extend(dir.ok().and_then(|dir| membership::check(config, &dir, verdict)));
+        findings.extend(membership::check_peers(config));
         findings.extend(running::reason(config).map(|why| membership::waits(&why, has_cluster)));
         let level = findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok);
         Self { level, findings }

@@ -64,7 +64,8 @@ fn signals() -> Result<Shutdown, NodeError> {
 }
 
 fn check(config: &Config) -> Exit {
-    for warning in config.warnings().into_iter().chain(doctor::unwritable(config)) {
+    let of_data = doctor::unwritable(config).into_iter().chain(doctor::other_peers(config));
+    for warning in config.warnings().into_iter().chain(of_data) {
         eprintln!("warning: {warning}");
     }
     if let Some(why) = doctor::unreadable_files(config) {

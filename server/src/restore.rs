@@ -245,8 +245,9 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     println!("next: start this node, and the others with empty data directories");
     if config.cluster.permissions.is_some() {
         println!(
-            "then: run `leaseholdd reopen --dir DIR`, which brings back the later revocations; until then, \
-             the cluster grants nothing"
+            "then: run `leaseholdd reopen --dir DIR`, which brings back the revocations that DIR knows; until \
+             then, the cluster grants nothing. If you have used `leasehold policy apply` since the backup, \
+             apply that policy again first"
         );
     }
     Ok(())

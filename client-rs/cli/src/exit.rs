@@ -83,6 +83,9 @@ pub(super) fn next_step(error: &str, message: &str) -> Option<&'static str> {
              If the nodes are down, start them; if their data is lost, see docs/operate/restore.md. \
              To start a cluster on this machine: `leaseholdd dev`."
         }
+        ErrorCode::WRONG_CLUSTER => {
+            "If both have the same name, a node may lack its volume: docs/operate/troubleshoot.md#several-clusters."
+        }
         ErrorCode::NO_QUORUM => "`leasehold status` shows which nodes are missing.",
         ErrorCode::NOT_READY => "The log and /readyz of each node say what it waits for.",
         ErrorCode::PROOF_REQUIRED => {

@@ -21,6 +21,8 @@ use super::times::brief;
 
 /// How long a node may take that another one did not reach.
 const DIRECT_MAX: Duration = Duration::from_secs(1);
+/// The kind of the problem that a node answers for another cluster. Only a client can see that.
+pub(super) const OTHER_CLUSTER: &str = "other_cluster";
 /// Number of log entries that a healthy node may lack, unless it says itself that it is not ready.
 const BEHIND_MAX: u64 = 1_000;
 
@@ -167,6 +169,16 @@ impl Reported {
         (self.health.is_some() && all_would_tell).then_some("0.7.0")
     }
 
+    fn note_other_cluster(&mut self, node: NodeId) {
+        let text = format!(
+            "there are several clusters: node {node} answers for another one. Check the mounts of all nodes \
+             before you open or empty any: docs/operate/troubleshoot.md#several-clusters"
+        );
+        let problem =
+            Problem { kind: OTHER_CLUSTER.to_owned(), nodes: vec![node], degrades: true, text };
+        self.health.get_or_insert_default().problems.insert(0, problem);
+    }
+
     /// Returns what a node has measured.
     pub(super) fn measured(&self, node: NodeId) -> Option<&NodeHealth> {
         self.health.as_ref()?.nodes.iter().find(|report| report.node == node)
@@ -199,13 +211,18 @@ pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported,
     };
     let ask = |node: &NodeStatus| {
         let options = options.for_node(&node.client_addr);
-        tokio::spawn(tokio::time::timeout(DIRECT_MAX, async move {
+        let answer = tokio::spawn(tokio::time::timeout(DIRECT_MAX, async move {
             Reported::by(&options.connect().await.ok()?).await.ok()
-        }))
+        }));
+        (node.node, answer)
     };
     let asked: Vec<_> = reported.status.nodes.iter().filter(knows_more).map(ask).collect();
-    for answer in asked {
+    for (node, answer) in asked {
         if let Ok(Ok(Some(seen))) = answer.await {
+            if seen.status.cluster != reported.status.cluster {
+                reported.note_other_cluster(node);
+                continue;
+            }
             merge(&mut reported.status, seen.status);
             let reports = |health: &Option<ClusterHealth>| health.as_ref().map(|it| it.nodes.len());
             if reports(&seen.health) > reports(&reported.health) {
@@ -213,7 +230,15 @@ pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported,
             }
         }
     }
-    if Verdict::of(&reported).health == Health::Degraded {
+    let verdict = Verdict::of(&reported);
+    // The nodes revise their warnings a moment after the leaders have ended a quarantine.
+    if let Some(health) = &mut reported.health
+        && verdict.has_begun
+        && verdict.health != Health::Quarantined
+    {
+        health.problems.retain(|problem| problem.kind != Problem::QUARANTINE);
+    }
+    if verdict.health == Health::Degraded {
         let members = tokio::time::timeout(DIRECT_MAX, client.admin().members()).await;
         reported.change = members.ok().and_then(|members| members.ok()?.operation);
     }

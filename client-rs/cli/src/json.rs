@@ -216,7 +216,6 @@ fn shard(shard: &ShardStatus) -> Value {
         "applied_revision": shard.applied_revision.0,
         "snapshot_index": shard.snapshot_index,
         "quarantine_ms": quarantine.wait_ms,
-        "is_closed": quarantine.closure.is_some(),
         "is_full": shard.is_full,
         "digest": format!("{:016x}", shard.digest),
     })

@@ -5,13 +5,17 @@
 
 use leasehold::admin::MemberOperation;
 
-use super::health::{Health, NodeState, Reported, Verdict, list};
+use super::health::{Health, NodeState, OTHER_CLUSTER, Reported, Verdict, list};
 
 const REPLACING: &str = "docs/operate/members.md#replace-a-node";
 
 /// Returns `None` if nothing is wrong, or if the nodes have named the step.
 pub(super) fn of(verdict: &Verdict, reported: &Reported) -> Option<String> {
     let is_explained = reported.problems().iter().any(|problem| problem.kind == "lost_majority");
+    // Such a node looks unreachable, but may have the data that counts.
+    if reported.problems().iter().any(|problem| problem.kind == OTHER_CLUSTER) {
+        return None;
+    }
     // No other change can begin meanwhile. Only a quorum can have told of this one.
     if let Some(step) = reported.change.and_then(|change| finish(change, verdict)) {
         return Some(step);

@@ -217,6 +217,7 @@ fn object(reported: &Reported) -> Value {
         "cluster_id": status.cluster.to_string(),
         "cluster_name": reported.name,
         "health": verdict.health.name(),
+        "is_closed": verdict.quarantine.closure.is_some(),
         "may_fail": verdict.may_fail,
         "next_step": next_step::of(&verdict, reported),
         "rollback_release": reported.rollback_release(),

@@ -2,7 +2,7 @@
 
 use super::{Check, Finding};
 use crate::config::Config;
-use crate::identity::Inspected;
+use crate::identity::{DataDir, Inspected};
 use crate::raft::peers::Verdict;
 
 const MEMBERSHIP: Check = Check("membership");
@@ -29,9 +29,9 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
                 ),
                 "check that its volume is mounted",
             ),
-        Verdict::Unknown if dir.has_cluster => MEMBERSHIP.failure(
-            format_args!("there are several clusters: {unknown}, which has data of its own"),
-            "keep the data of only one: docs/operate/troubleshoot.md#several-clusters",
+        Verdict::Unknown | Verdict::OtherDisk if dir.has_cluster => MEMBERSHIP.failure(
+            format_args!("there are several clusters: the peers have another one than {path}"),
+            "check the mounts of all nodes before you empty any: docs/operate/troubleshoot.md#several-clusters",
         ),
         Verdict::Unknown if config.process.join => MEMBERSHIP
             .warning(unknown, format_args!("start the node, and {add} or `member replace`")),
@@ -45,6 +45,18 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
         Verdict::Removed => MEMBERSHIP
             .failure(format_args!("node {node} was removed from the cluster"), after_removal()),
     })
+}
+
+/// Returns why the node will grant nothing after its next start, unless other nodes wait to join it then.
+pub fn other_peers(config: &Config) -> Option<String> {
+    let dir = DataDir::check(config).ok()?;
+    let peers = config.cluster.peers.keys().copied().collect();
+    let is_own = |node| node == config.process.node_id;
+    Some(dir.heritage.other_peers(dir.record.as_ref(), peers, is_own)?.to_string())
+}
+
+pub(super) fn check_peers(config: &Config) -> Option<Finding> {
+    Some(MEMBERSHIP.warning("the node's data contradicts peers", other_peers(config)?))
 }
 
 /// Returns the remedy for a node whose data is missing.

@@ -40,6 +40,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{DiskId, NodeId};
 
 pub use self::core_dir::CoreDir;
@@ -84,6 +85,8 @@ pub struct Inspected {
     pub node: NodeId,
     /// What it remembers of its last cluster.
     pub heritage: Heritage,
+    /// The cluster to which it has promised itself.
+    pub record: Option<BirthRecord>,
     /// The directory's identity; `DiskId::UNKNOWN` if no node has used it.
     pub disk: DiskId,
     /// Whether the node has founded or joined a cluster.
@@ -201,6 +204,7 @@ impl DataDir {
             return Ok(Inspected {
                 node: config.process.node_id,
                 heritage: load_heritage(config, None)?.heritage,
+                record: None,
                 disk: DiskId::UNKNOWN,
                 has_cluster: false,
                 is_rolled_back: false,
@@ -213,7 +217,8 @@ impl DataDir {
             node: owner.node,
             heritage: load_heritage(config, promise.as_ref())?.heritage,
             disk: owner.disk,
-            has_cluster: promise.is_some_and(|promise| promise.founded),
+            has_cluster: promise.as_ref().is_some_and(|promise| promise.founded),
+            record: promise.map(|promise| promise.record),
             is_rolled_back: file::exists(&path.join(ROLLED_BACK))?,
         })
     }

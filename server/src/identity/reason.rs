@@ -61,9 +61,9 @@ pub enum Reason {
     /// The node's data is that of fewer nodes than a majority of `peers`, so the others could be a second cluster.
     #[error(
         "data-dir or keep-dir belongs to a cluster of {}, but peers lists {}, which could be several clusters, so this node \
-         grants nothing. To keep its data, start the other nodes with an empty data-dir and `join = true`, and run \
-         `leasehold member add` for each; or list only its members in peers. Otherwise stop all nodes, and empty \
-         every data-dir and keep-dir: docs/operate/troubleshoot.md#several-clusters",
+         grants nothing. If none of the other nodes has ever had clients, you can keep this one's data: start them with \
+         an empty data-dir and `join = true`, and run `leasehold member add` for each. Otherwise stop all nodes, and \
+         empty every data-dir and keep-dir: docs/operate/troubleshoot.md#several-clusters",
         nodes(.members), nodes(.peers)
     )]
     OtherPeers {

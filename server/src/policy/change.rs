@@ -181,7 +181,8 @@ impl<E: Env> PolicyService<E> {
                 unknown.map(|node| format!("! node {node} has not reported its files")).collect();
             let is_settled = lines.is_empty() && recent.is_empty();
             if is_settled || self.context.clock.now().since(began) >= PATIENCE {
-                lines.extend(lasting.iter().map(|problem| format!("! {}", problem.text)));
+                let differences = lasting.iter().chain(&recent);
+                lines.extend(differences.map(|problem| format!("! {}", problem.text)));
                 return lines;
             }
             E::Rt::sleep(LOOK_EVERY).await;

@@ -29,19 +29,15 @@ enum Fate {
 
 /// What kind of cluster it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "the tests cross them")]
 struct Kind {
     /// Otherwise the nodes' files decide who has access.
     has_policy: bool,
     has_keep_dir: bool,
     /// Whether a fourth node was being added, and has died.
     is_changing: bool,
-    /// Whether the test also skips each part of the steps in turn.
-    is_careless: bool,
 }
 
-const POLICY: Kind =
-    Kind { has_policy: true, has_keep_dir: false, is_changing: false, is_careless: false };
+const POLICY: Kind = Kind { has_policy: true, has_keep_dir: false, is_changing: false };
 const FILES: Kind = Kind { has_policy: false, ..POLICY };
 const KEEP_DIR: Kind = Kind { has_keep_dir: true, ..POLICY };
 
@@ -91,20 +87,23 @@ impl State {
     }
 
     fn judge(self) -> Vec<Step> {
-        let (steps, parts) = self.play(None);
+        let (steps, _) = self.play(None);
         self.assert_harmless(&steps);
-        if self.kind.is_careless {
-            for part in 0..parts {
-                self.play(Some(part));
-            }
-        }
         steps
+    }
+
+    fn skip_each_part(self) {
+        let (_, parts) = self.play(None);
+        assert!(parts > 0, "{self} needs no operator");
+        for part in 0..parts {
+            self.play(Some(part));
+        }
     }
 }
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Kind { has_policy, has_keep_dir, is_changing, .. } = self.kind;
+        let Kind { has_policy, has_keep_dir, is_changing } = self.kind;
         write!(f, "{:?} with {}", self.fates, if has_policy { "a policy" } else { "files" })?;
         f.write_str(if has_keep_dir { ", keep-dir" } else { "" })?;
         f.write_str(if is_changing { ", changing" } else { "" })
@@ -150,16 +149,38 @@ macro_rules! all_states {
 
 all_states! {
     with_files: FILES;
-    with_a_policy: Kind { is_careless: true, ..POLICY };
-    with_keep_dir: Kind { is_careless: true, ..KEEP_DIR };
+    with_a_policy: POLICY;
+    with_keep_dir: KEEP_DIR;
     during_a_change: Kind { is_changing: true, ..POLICY };
     during_a_change_with_keep_dir: Kind { is_changing: true, ..KEEP_DIR };
 }
 
-#[test]
-#[ignore = "extended"]
-fn with_files_no_skipped_part_revives_a_credential() {
-    for fates in [[Fate::Down; 3], [Fate::Down, Fate::Running, Fate::Down]] {
-        State { fates, kind: Kind { is_careless: true, ..FILES } }.judge();
+/// One state for each way out. The other states differ from these only until the nodes are stopped and emptied.
+mod skipping {
+    use super::Fate::{Down, Emptied, Restored, Running};
+    use super::*;
+
+    macro_rules! states {
+        ($($name:ident: $fates:expr, $kind:expr;)*) => {$(
+            #[test]
+            #[ignore = "extended"]
+            fn $name() {
+                State { fates: $fates, kind: $kind }.skip_each_part();
+            }
+        )*};
+    }
+
+    states! {
+        a_replacement: [Running, Running, Emptied], POLICY;
+        a_salvage: [Down, Running, Down], POLICY;
+        a_salvage_of_the_first_node: [Running, Emptied, Emptied], POLICY;
+        a_restore: [Down, Down, Down], POLICY;
+        a_restore_with_files: [Down, Down, Down], FILES;
+        a_restore_beside_a_survivor: [Restored, Running, Down], FILES;
+        a_reopening: [Emptied, Emptied, Emptied], POLICY;
+        a_bootstrap_beside_a_survivor: [Running, Emptied, Down], KEEP_DIR;
+        new_machines_beside_one_keep_dir: [Emptied, Down, Down], KEEP_DIR;
+        a_restore_beside_keep_dir: [Down, Running, Down], KEEP_DIR;
+        an_abort: [Running, Running, Down], Kind { is_changing: true, ..POLICY };
     }
 }

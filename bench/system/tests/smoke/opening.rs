@@ -14,7 +14,7 @@ use leasehold_server::identity::Heritage;
 
 use crate::init::ended;
 use crate::revocation::assert_has;
-use crate::site::Site;
+use crate::site::{NOT_APPLIED, Site};
 use crate::start::{ask, cut_power, on_node, restart_with, token};
 
 const ALL: [u64; 3] = [1, 2, 3];
@@ -56,6 +56,7 @@ fn every_tool_names_the_command_that_opens_a_new_installation() {
     assert_eq!(status.status.code(), Some(122));
     assert_has(&status.text(), r#""is_closed":true"#);
     assert_has(&ask(&cluster, "end-quarantine"), "from now on");
+    assert!(!ask(&cluster, "status").contains(step));
     token(&cluster);
     for line in ["end-quarantine", "reopen"] {
         assert_has(&ask(&cluster, line), "grants locks already");
@@ -106,6 +107,10 @@ fn slow_nodes_that_have_started_without_their_volumes_get_them_back_one_by_one()
         let alone = if id == 1 { 1 } else { 3 };
         if id < 3 {
             until("it is named", || cluster.log(alone).contains("there are several clusters"));
+            let doctor = on_node(&cluster, alone, "doctor").output().expect("it runs").text();
+            assert!(doctor.contains("several clusters") && !doctor.contains("wiped"), "{doctor}");
+            let status = format!("status --endpoints {}", cluster.endpoint(2));
+            until("status names it", || ask(&cluster, &status).contains("several clusters"));
         }
     }
     assert!(token(&cluster) > first);
@@ -186,6 +191,8 @@ fn slow_a_restore_of_tokens_ahead_of_the_clock_waits_for_their_floor() {
     assert!(!doctor(&cluster).contains("ahead of the clock"));
     cluster.set_flag("token-floor", None);
     assert_has(&doctor(&cluster), "ahead of the clock");
+    restart_with(&mut cluster, 1, &[]);
+    until("status warns", || ask(&cluster, "status").contains("set token-floor = "));
 
     let said = restore(&mut cluster, "backup");
     let floor = said.lines().find_map(|line| line.strip_prefix("  token-floor = ")).expect(&said);
@@ -220,6 +227,7 @@ fn slow_only_an_administrator_who_vouches_for_the_access_opens_a_cluster_with_pe
         for line in ["end-quarantine", "reopen --access-is-current"] {
             assert_has(&site.ask("leaked", line).1, "needs admin");
         }
+        site.leaves_nothing("prod", "tenant revoke ci", NOT_APPLIED, "the cluster is closed");
         assert_has(&operator(&site, "reopen"), "add --access-is-current");
         if is_restored {
             assert_has(&operator(&site, "end-quarantine"), "cannot be ended");

@@ -33,6 +33,7 @@ fn try_alone(cluster: &mut Cluster, id: u64) {
 /// Each node refuses by itself, before it can hear of the others.
 fn assert_all_refuse(cluster: &mut Cluster) {
     for id in ALL {
+        assert_has(&on_node(cluster, id, "check-config").succeeds().text(), REASON);
         cluster.spawn(id).expect("it starts");
         await_page(cluster, id, "/readyz", 503, REASON);
         let is_error = |line: &str| line.contains("ERROR") && line.contains(REASON);

@@ -123,6 +123,18 @@ impl Call {
             .map_err(|error| CallError { is_unknown: false, ..error })
     }
 
+    /// Returns whether the cluster says that it is closed. A later call explains why one does not answer.
+    pub(super) fn is_closed(&self, dir: &Directory) -> bool {
+        #[derive(Deserialize)]
+        struct Status {
+            is_closed: bool,
+        }
+        let Ok(output) = self.output(dir, &["status"], &["--json"]) else { return false };
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let status = serde_json::from_str::<Status>(printed.lines().last().unwrap_or_default());
+        status.is_ok_and(|status| status.is_closed)
+    }
+
     /// Proposes the successor of `edition`, which also revokes what the lists in `crl` revoke.
     pub(super) fn apply(
         &self,

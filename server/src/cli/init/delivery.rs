@@ -98,6 +98,12 @@ impl Applying {
                 return Err(CallError::from(why.to_owned()).into());
             }
         }
+        // The old cluster would not know of the revocation when its volumes come back.
+        if !self.no_apply && self.call.is_closed(dir) {
+            let why = "the cluster is closed, and may only lack its volumes; `leasehold status` names the \
+                       next step. To revoke before you reopen it, add --no-apply";
+            return Err(CallError::from(why.to_owned()).into());
+        }
         Self { apply: true, ..self.clone() }.open(dir)
     }
 

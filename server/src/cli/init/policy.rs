@@ -102,7 +102,7 @@ pub(super) enum Newer {
     /// The directory has all that the policy has, and perhaps more.
     Directory,
     Policy,
-    /// Both have changed since a restore.
+    /// Both have changed since a restore, or the directory has no edition to compare.
     Unknown,
 }
 
@@ -111,7 +111,11 @@ pub(super) fn newer(dir: &Directory, policy: &Policy) -> Result<Newer, String> {
     if policy.edition == 0 {
         return Ok(Newer::Directory);
     }
-    if !is_carried(dir) || edition < policy.edition && is_ancestor(dir, policy)? {
+    // Its files may have been edited, and applied with `leasehold policy apply`.
+    if !is_carried(dir) {
+        return Ok(Newer::Unknown);
+    }
+    if edition < policy.edition && is_ancestor(dir, policy)? {
         return Ok(Newer::Policy);
     }
     // The last edition that the directory and the cluster can have in common.

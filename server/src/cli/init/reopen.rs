@@ -31,7 +31,10 @@ impl Reopen {
     /// Changes the cluster and the directory, and returns what to print.
     pub fn run(&self) -> Result<String, Failure> {
         let mut dir = Directory::open(&self.place.dir)?;
-        let policy = self.call.fetch(&dir)?;
+        let policy = self.call.fetch(&dir).map_err(|mut error| {
+            error.why += "\n`leasehold status` says what the nodes wait for";
+            error
+        })?;
         let report = if policy.edition == 0 && !policy::is_carried(&dir) {
             self.check_files(&dir, &policy)?
         } else {
@@ -77,7 +80,8 @@ impl Reopen {
         }
         Err(format!(
             "neither the directory nor the cluster's policy is based on the other; the directory \
-             would make these changes:\n{}\nif it is the newest copy, run {}, and then this command again",
+             would make these changes:\n{}\nif it is the newest copy, run {}, and then this command again. \
+             If the cluster's policy is the newest, run `leasehold reopen --access-is-current`",
             compared.differences.join("\n"),
             dir.command(&format!("tenant apply --replace {}", policy.edition))
         )
@@ -99,7 +103,7 @@ impl Reopen {
         // Such a line is about a credential that only the directory accepts.
         lacking.retain(|line| !line.starts_with('+'));
         if lacking.is_empty() {
-            return Ok("the nodes' files refuse all that the directory has revoked\n".to_owned());
+            return Ok("the directory knows of no access policy, and the nodes' files are as new as its own\n".to_owned());
         }
         let step = if let Some(namespace) = Namespace::of(dir) {
             format!("give the pods their files:\n{}{}", namespace.apply(dir), namespace.roll_out())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::NodeId;
 
 use super::Facts;
@@ -28,6 +29,30 @@ impl Roster {
     }
 }
 
+impl Heritage {
+    /// Finds that `peers` could be several clusters, as when each node has first been tried alone. Two clusters
+    /// cannot both be a majority of the same list. `is_ours` names further nodes that are in no other cluster.
+    pub fn other_peers(
+        &self,
+        record: Option<&BirthRecord>,
+        peers: Vec<NodeId>,
+        is_ours: impl Fn(NodeId) -> bool,
+    ) -> Option<Reason> {
+        let roster = self.binding_roster()?;
+        // `peers` need not follow a change of members, here or in a cluster whose members this one has inherited.
+        let restored = record.and_then(|record| record.restored);
+        let began_with_peers =
+            self.ancestors.is_empty() || restored.is_some_and(|it| it.is_from_backup());
+        if roster.version > FOUNDERS_VERSION || !began_with_peers {
+            return None;
+        }
+        let members = roster.nodes();
+        let ours = peers.iter().filter(|node| members.contains(node) || is_ours(**node));
+        let is_majority = 2 * ours.count() > peers.len();
+        (!is_majority).then(|| Reason::OtherPeers { members: members.into_iter().collect(), peers })
+    }
+}
+
 impl Facts<'_> {
     /// Returns the members that are remembered, or else those of the key `peers`.
     pub(super) fn roster(&self, heritage: &Heritage) -> Roster {
@@ -38,28 +63,14 @@ impl Facts<'_> {
         })
     }
 
-    /// Finds that `peers` could be several clusters, as when each node has first been tried alone. Two clusters
-    /// cannot both be a majority of the same list.
+    /// Finds that `peers` could be several clusters.
     pub(super) fn other_peers(&self) -> Option<Reason> {
-        let own = &self.me.heritage;
-        let roster = own.binding_roster()?;
-        // `peers` need not follow a change of members, here or in a cluster whose members this one has inherited.
-        let restored = self.me.record().and_then(|record| record.restored);
-        let began_with_peers =
-            own.ancestors.is_empty() || restored.is_some_and(|it| it.is_from_backup());
-        if roster.version > FOUNDERS_VERSION || !began_with_peers {
-            return None;
-        }
-        let members = roster.nodes();
         // A cluster may grow, and have its new `peers` first.
         let is_joining = |report: &Report| !report.is_member() && report.settings().join;
-        let is_ours = |node: &NodeId| {
-            let is_member = *node == self.configured_id || members.contains(node);
-            is_member || self.report(*node).is_some_and(is_joining)
-        };
-        let peers: Vec<_> = self.peers.keys().copied().collect();
-        let is_majority = 2 * peers.iter().filter(|node| is_ours(node)).count() > peers.len();
-        (!is_majority).then(|| Reason::OtherPeers { members: members.into_iter().collect(), peers })
+        let is_ours =
+            |node| node == self.configured_id || self.report(node).is_some_and(is_joining);
+        let peers = self.peers.keys().copied().collect();
+        self.me.heritage.other_peers(self.me.record(), peers, is_ours)
     }
 
     /// Returns the members that have answered, and whose reports fit.

@@ -8,7 +8,7 @@ use leasehold_protocol::limits::TTL_MS_MAX;
 use super::Start;
 use crate::admin::{Notes, Phase};
 use crate::env::Clock as _;
-use crate::identity::{Heritage, Offer, Promise, Reason, Report, Stage, build_unix_ms};
+use crate::identity::{Heritage, Offer, Promise, Reason, Report, Stage, build_unix_ms, is_ahead};
 use crate::net::BirthService;
 use crate::node::host::{Directory as _, Host};
 use crate::node::setup::Setup;
@@ -65,6 +65,12 @@ impl<H: Host> Start<H> {
             let risk = "has other peers than the members, and could found a second cluster if it lost its data; update peers";
             risks.push(risk.to_owned());
         }
+        if let Some(floor) = self.missing_token_floor() {
+            risks.push(format!(
+                "has fencing tokens ahead of the clock, which would fall after a loss of all data; set \
+                 token-floor = {floor} on every node, and restart them one at a time"
+            ));
+        }
         let has_switched = self.setup().metrics.health().has_old_rules() == Some(false);
         if self.setup().keeps_old_rules && has_switched {
             let risk = "has rollback-to, although the cluster has left those rules. After a loss of all data, \
@@ -72,6 +78,12 @@ impl<H: Host> Start<H> {
             risks.push(risk.to_owned());
         }
         risks
+    }
+
+    fn missing_token_floor(&self) -> Option<u64> {
+        let (base, settings) = (self.heritage.borrow().token_base, self.setup().start);
+        let is_ahead = is_ahead(base, self.host.clock().wall_ms(), settings.token_floor);
+        (is_ahead && !settings.has_keep_dir && !self.setup().is_disposable).then_some(base)
     }
 
     fn has_stale_peers(&self) -> bool {

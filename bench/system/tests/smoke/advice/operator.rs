@@ -19,6 +19,8 @@ const OPERATOR: &str = "prod/clients/ops";
 /// How long advice must stand. A node that starts looks dead, and a bootstrap waits three seconds for a silent one.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
+const LOOK_EVERY: Duration = Duration::from_millis(1_500);
+
 pub(super) struct Operator {
     site: Site,
     kind: Kind,
@@ -39,7 +41,7 @@ impl Operator {
         let home = tempfile::tempdir().expect("a directory");
         let flags = if kind.has_keep_dir { " --storage local" } else { "" };
         // A lock with this TTL outlasts a recovery that does not wait for it.
-        let mut site = Site::start_with(home, 3, flags, "ttl-max-s = 15\nwal-segment-mib = 8\n");
+        let mut site = Site::start_with(home, 3, flags, "ttl-max-s = 12\nwal-segment-mib = 8\n");
         if kind.has_policy {
             site.run("tenant apply --dir prod");
         }
@@ -54,7 +56,7 @@ impl Operator {
             }
         }
         until("it is revoked", || !site.admits("leaked"));
-        let mut holder = Pipe::spawn(site.command(OPERATOR, "pipe --ttl 15s"));
+        let mut holder = Pipe::spawn(site.command(OPERATOR, "pipe --ttl 12s"));
         holder.done(json!({ "op": "acquire", "key": "held" }));
         let (running, dead) = (NODES.into(), BTreeSet::new());
         let mut operator =
@@ -131,10 +133,14 @@ impl Operator {
             let is_healthy = code == 0 && !said.contains("next: ");
             // A cluster that opened by a timer would do so within its quarantine.
             let patience =
-                if advice == Some(Step::Reopen) && self.has_just_skipped() { 4 } else { 1 };
+                if advice == Some(Step::Reopen) && self.has_just_skipped() { 3 } else { 1 };
             last_said = said;
-            std::thread::sleep(Duration::from_millis(300));
-            is_healthy || advice.is_some() && since.elapsed() > patience * SETTLED_AFTER
+            let is_over =
+                is_healthy || advice.is_some() && since.elapsed() > patience * SETTLED_AFTER;
+            if !is_over {
+                std::thread::sleep(LOOK_EVERY);
+            }
+            is_over
         });
         advice
     }

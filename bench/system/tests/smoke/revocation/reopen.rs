@@ -104,3 +104,17 @@ fn slow_without_a_policy_every_node_needs_the_newest_files_first() {
     assert!(!site.admits("prod/clients/ci"));
     assert_has(&site.operate("policy show"), "has no policy");
 }
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_directory_without_an_edition_is_not_taken_for_older_than_the_backup() {
+    let _slot = beside_others();
+    let mut site = start(1);
+    let file = site.path(&format!("prod/{}/permissions.toml", site.node(1)));
+    site.operate(&format!("policy apply --permissions '{}'", file.display()));
+    back_up(&site, "backup");
+    let text = fs::read_to_string(&file).expect("text");
+    fs::write(&file, text.replace("token-sha256", "# token-sha256")).expect("written");
+    lose_all_disks(&mut site, 1, Some("backup"));
+    site.leaves_nothing("prod", "reopen", NOT_APPLIED, "is withdrawn");
+}
