@@ -130,7 +130,7 @@ pub(super) struct Reported {
     pub(super) doubts: Option<String>,
     /// Whether every shard has the rules of 0.6.0, if the node that has answered knows.
     has_old_rules: Option<bool>,
-    /// The change of members that is under way. It is read only if the cluster is degraded.
+    /// The change of members that is under way. Only a quorum can tell.
     pub(super) change: Option<MemberOperation>,
 }
 
@@ -238,7 +238,7 @@ pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported,
     {
         health.problems.retain(|problem| problem.kind != Problem::QUARANTINE);
     }
-    if verdict.health == Health::Degraded {
+    if verdict.health != Health::NoMajority {
         let members = tokio::time::timeout(DIRECT_MAX, client.admin().members()).await;
         reported.change = members.ok().and_then(|members| members.ok()?.operation);
     }

@@ -16,7 +16,7 @@ pub(super) fn of(verdict: &Verdict, reported: &Reported) -> Option<String> {
     if reported.problems().iter().any(|problem| problem.kind == OTHER_CLUSTER) {
         return None;
     }
-    // No other change can begin meanwhile. Only a quorum can have told of this one.
+    // No other change can begin meanwhile.
     if let Some(step) = reported.change.and_then(|change| finish(change, verdict)) {
         return Some(step);
     }
@@ -28,8 +28,11 @@ pub(super) fn of(verdict: &Verdict, reported: &Reported) -> Option<String> {
 /// Returns the step for a change of members that waits for the node that it adds.
 fn finish(change: MemberOperation, verdict: &Verdict) -> Option<String> {
     let node = change.add;
-    let is_stuck = !matches!(verdict.nodes.get(&node)?, NodeState::Healthy | NodeState::NotVoting);
-    is_stuck.then(|| {
+    // The status lacks a node that has not joined yet.
+    let takes_part =
+        matches!(verdict.nodes.get(&node), Some(NodeState::Healthy | NodeState::NotVoting));
+    let adds_one = node.0 != 0;
+    (adds_one && !takes_part).then(|| {
         format!(
             "a change of members waits for node {node}; start it, or read its log. If it cannot join, run \
              `leasehold member abort`"

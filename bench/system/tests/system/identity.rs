@@ -103,7 +103,7 @@ fn a_wiped_voter_does_not_vote() {
     std::fs::remove_dir_all(cluster.data_dir(wiped)).expect("wiped");
     cluster.spawn(wiped).expect("started again");
     bare::until("the wiped node says that it has no voice", || {
-        cluster.log(wiped).contains("takes no part until it is admitted")
+        cluster.log(wiped).contains("foreign directory takes no part")
     });
 
     // The leader and the wiped node are two of three voters, but the wiped one must not vote:
