@@ -49,7 +49,7 @@ impl Operator {
         if kind.has_policy {
             site.run("tenant revoke ci --dir prod");
         } else {
-            site.copy("hosts/nodes", "old-files");
+            site.copy(&format!("prod/{}/permissions.toml", site.node(1)), "old-permissions.toml");
             site.run("tenant revoke ci --no-apply --dir prod");
             for node in NODES {
                 site.install(node, "prod", &["permissions.toml"], "reloaded");
@@ -108,8 +108,7 @@ impl Operator {
         self.dead.insert(node);
         self.remove(node, "keep");
         if !self.kind.has_policy {
-            let own = self.site.node(node);
-            self.site.copy(&own.replace("nodes", "old-files"), "hosts/nodes");
+            self.site.copy("old-permissions.toml", &self.file(node, "permissions.toml"));
         }
     }
 
