@@ -228,6 +228,9 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
         (Some(edition), None) => println!(
             "edition {edition} of the access policy is NOT restored, because `permissions` is not set"
         ),
+        (None, _) if config.cluster.permissions.is_some() => {
+            println!("no access policy is restored, so the nodes' own files apply");
+        }
         (None, _) => {}
     }
     let is_remembered = config.process.keep_dir.is_some();

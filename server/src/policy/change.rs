@@ -169,9 +169,8 @@ impl<E: Env> PolicyService<E> {
             let published = self.context.metrics.health().published();
             let reply = published.as_ref().map(|published| &published.diagnosis.reply);
             let problems = reply.iter().flat_map(|reply| &reply.problems);
-            let (lasting, recent): (Vec<_>, Vec<_>) = problems
-                .filter(|it| it.kind.ends_with("_permissions") || it.kind.ends_with("_tls_crl"))
-                .partition(|problem| problem.degrades);
+            let differences = problems
+                .filter(|it| it.kind.ends_with("_permissions") || it.kind.ends_with("_tls_crl"));
             let is_compared = |node: NodeId| {
                 node == self.context.peers.node()
                     || reply.is_some_and(|reply| reply.nodes.iter().any(|it| it.node == node))
@@ -179,10 +178,8 @@ impl<E: Env> PolicyService<E> {
             let unknown = answering.iter().filter(|node| !is_compared(**node));
             let mut lines: Vec<_> =
                 unknown.map(|node| format!("! node {node} has not reported its files")).collect();
-            let is_settled = lines.is_empty() && recent.is_empty();
-            if is_settled || self.context.clock.now().since(began) >= PATIENCE {
-                let differences = lasting.iter().chain(&recent);
-                lines.extend(differences.map(|problem| format!("! {}", problem.text)));
+            lines.extend(differences.map(|problem| format!("! {}", problem.text)));
+            if lines.is_empty() || self.context.clock.now().since(began) >= PATIENCE {
                 return lines;
             }
             E::Rt::sleep(LOOK_EVERY).await;

@@ -37,6 +37,7 @@ fn slow_after_a_restore_the_directory_keeps_what_the_cluster_has_lost() {
     let mut site = with_policy(1);
     site.copy("prod", "other");
     lose(&mut site, &["tenant revoke ci", "tenant add reports"]);
+    site.operate("reopen --access-is-current");
     let nodes = files(&site.path("prod/nodes"));
     // The restored cluster's edition is lower than the directory's, then equal, and then higher.
     for edition in 1..=4 {
