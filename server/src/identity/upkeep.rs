@@ -60,7 +60,7 @@ impl Heritage {
             Some(Quarantine { wait_ms: 0, .. }) => updated.quarantine_ms = 0,
             // The whole wait stays, so that the file is not written for every second of it.
             Some(Quarantine { closure: None, .. }) => {
-                updated.quarantine_ms = self.quarantine().wait_ms
+                updated.quarantine_ms = self.quarantine().wait_ms;
             }
             _ => {}
         }

@@ -27,6 +27,7 @@ pub enum Place {
 
 /// The kind of cluster to start.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent choices")]
 pub struct Spec {
     /// Its name.
     pub name: String,

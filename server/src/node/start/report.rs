@@ -104,7 +104,7 @@ fn log(reason: &Reason) {
     match reason {
         Reason::Birth(_) | Reason::Admission | Reason::Rejoin(None) => tracing::info!("{reason}"),
         Reason::Outside(_) | Reason::OtherPeers { .. } | Reason::OtherCluster(_) => {
-            tracing::error!("{reason}")
+            tracing::error!("{reason}");
         }
         _ => tracing::warn!("{reason}"),
     }

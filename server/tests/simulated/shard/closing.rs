@@ -33,7 +33,8 @@ impl Scene {
         let commands = (sessions + acquires.len()) as u64;
         closer.send(&service, leader, acquires);
         until("the locks are held", || closer.served() == commands).await;
-        let claims = |lease: &LeaseId| service.state(leader).lease(*lease).unwrap().claims_len();
+        let claims =
+            |lease: &LeaseId| service.state(leader).lease(*lease).expect("it lives").claims_len();
         assert!(leases.iter().all(|lease| claims(lease) == locks), "INVALID: refused");
 
         service.set_round_trips(20);

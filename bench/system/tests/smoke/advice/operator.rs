@@ -202,7 +202,7 @@ impl Operator {
         match step {
             Step::Replace(node) => self.replace(*node),
             Step::Abort => {
-                self.part("abort", |it| drop(it.site.operate("member abort --timeout 1m")))
+                self.part("abort", |it| drop(it.site.operate("member abort --timeout 1m")));
             }
             Step::Salvage(survivor) => self.restore_all(Some(*survivor)),
             Step::RestoreBackup => self.restore_all(None),

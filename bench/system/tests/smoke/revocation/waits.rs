@@ -13,7 +13,8 @@ use super::commands::with_policy;
 use crate::site::Site;
 
 fn waiters(site: &Site, key: &str) -> u64 {
-    let info: Value = serde_json::from_str(&site.operate(&format!("get '{key}' --json"))).unwrap();
+    let info: Value =
+        serde_json::from_str(&site.operate(&format!("get '{key}' --json"))).expect("JSON");
     info["waiters_total"].as_u64().expect("a number")
 }
 
@@ -44,8 +45,8 @@ fn acquire(key: &str) -> Value {
 fn withdraw_right(site: &Site, nodes: usize) {
     for id in 1..=nodes {
         let file = site.path(&format!("prod/{}/permissions.toml", site.node(id)));
-        let text = fs::read_to_string(&file).unwrap();
-        fs::write(file, text.replace(r#""ci/*""#, r#""ci/kept", "ci/{a}/kept""#)).unwrap();
+        let text = fs::read_to_string(&file).expect("text");
+        fs::write(file, text.replace(r#""ci/*""#, r#""ci/kept", "ci/{a}/kept""#)).expect("written");
     }
 }
 
