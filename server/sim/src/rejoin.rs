@@ -211,6 +211,7 @@ impl Round {
         }
         let params = Params { ttl_ms_max, ..self.cluster.params };
         let mut next = Self::on(Cluster::start_empty(world, &params, &self.cluster));
+        let has_lost_keep_dir = next.cluster.machine(1).kept.borrow().is_none();
         // The worst moment is when the others have voted for the first founder, but have no entry yet.
         let has_voted = |seat| {
             next.cluster
@@ -237,6 +238,10 @@ impl Round {
         SimRt::select2(next.cluster.form(), next.follow_advice()).await;
         let leader = next.cluster.leader(SHARD).expect("it has just been seen");
         next.asker.cluster = leader.promised.borrow().as_ref().expect("it leads").record.cluster;
+        // With a dead machine beside it, too few may remember the old cluster. Otherwise it needs no operator.
+        if has_lost_keep_dir {
+            next.reopen().await;
+        }
         let token = next.grant(ttl_ms_max).await;
         if token <= old_token || world.now_ns() < valid_until_ns {
             self.wrong(&format!("token {token} is too low or too early after token {old_token}"));
@@ -258,6 +263,13 @@ impl Round {
                         .update(|has| has || reason.contains("`leaseholdd bootstrap`"));
                 }
             }
+        }
+    }
+
+    async fn reopen(&self) {
+        for shard in self.cluster.shards() {
+            let reopen = Command::ShortenQuarantine { remaining_ms: u32::MAX };
+            self.asker.command(&self.living(), shard, reopen).await;
         }
     }
 
