@@ -8,7 +8,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{PATIENCE, Spec};
 
 use super::driver::{Call, Driver, Language};
-use super::scene::{Rival, Scene, one_node};
+use super::scene::{LONG_TTL, Rival, Scene, one_node};
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -23,6 +23,10 @@ struct Case {
 impl Case {
     /// Connects, but does not ask yet.
     fn free(scene: &Scene, name: &str, options: &'static str) -> Self {
+        Self::with_ttl(scene, name, options, TTL)
+    }
+
+    fn with_ttl(scene: &Scene, name: &str, options: &'static str, ttl: Duration) -> Self {
         let mut clients = Vec::new();
         for driver in &scene.drivers {
             let language = driver.language;
@@ -32,7 +36,7 @@ impl Case {
                 continue;
             }
             for way in language.ways() {
-                let client = scene.connect(driver, TTL, &format!("way={way}"));
+                let client = scene.connect(driver, ttl, &format!("way={way}"));
                 clients.push((format!("{name}/{language:?}/{way}"), client));
             }
         }
@@ -118,6 +122,25 @@ fn a_paused_waiter_queues_again_if_it_is_patient() {
             _ => request.gives(&["lost"]),
         }
     }
+}
+
+#[test]
+#[ignore = "external"]
+fn a_waiter_that_is_paused_past_its_limit_gives_the_grant_back() {
+    const LIMIT: Duration = Duration::from_secs(8);
+    let scene = with_command_line(one_node());
+    let rival = &scene.rival;
+    let cases = [("patient", "wait=8000"), ("impatient", "wait=8000 patient=0")];
+    let cases = cases.map(|(name, options)| Case::with_ttl(&scene, name, options, LONG_TTL));
+    let keys: Vec<_> = cases.iter().flat_map(Case::keys).map(str::to_owned).collect();
+    keys.iter().for_each(|key| _ = rival.lock(key));
+    let cases = cases.map(|case| case.enqueue(rival));
+    let paused = scene.pause_programs();
+    std::thread::sleep(LIMIT);
+    keys.iter().for_each(|key| rival.release(key));
+    drop(paused);
+    cases.iter().for_each(|case| case.gives(&["taken", "deadline"]));
+    keys.iter().for_each(|key| rival.await_free(key));
 }
 
 fn in_an_outage(dead: &[u64]) {
