@@ -43,9 +43,14 @@ pub(super) fn is_retransmitting(socket: RawFd) -> Option<bool> {
     let (pointer, mut len) = (info.as_mut_ptr().cast(), info.len() as socklen_t);
     // SAFETY: the kernel writes at most `len` bytes, which is the size of `info`.
     let result = unsafe { libc::getsockopt(socket, IPPROTO_TCP, TCP_INFO, pointer, &raw mut len) };
-    let [_state, _congestion_state, retransmissions, probes] = info;
+    (result == 0).then(|| shows_retransmission(info))
+}
+
+fn shows_retransmission([_state, congestion_state, retransmissions, probes]: [u8; 4]) -> bool {
+    /// The state after a timeout. gVisor reports only this, and leaves both counters at 0.
+    const TCP_CA_LOSS: u8 = 4;
     // What this host could not even send, for lack of a route or because of its firewall, is repeated as a probe.
-    (result == 0).then_some(retransmissions > 0 || probes > 0)
+    retransmissions > 0 || probes > 0 || congestion_state == TCP_CA_LOSS
 }
 
 fn get(socket: BorrowedFd<'_>, option: c_int) -> Option<c_int> {
@@ -115,6 +120,14 @@ mod tests {
             let repeated = repeated_answers(link, caller_is_tuned);
             assert!(repeated < ROUNDS / 2, "{link:?}, {caller_is_tuned}: {repeated}");
         }
+    }
+
+    #[test]
+    fn a_timeout_is_seen_in_linux_and_in_gvisor() {
+        let [healthy, linux, unsent, gvisor] =
+            [[1, 0, 0, 0], [1, 4, 1, 0], [1, 0, 0, 1], [1, 4, 0, 0]];
+        assert!(!shows_retransmission(healthy));
+        assert!([linux, unsent, gvisor].into_iter().all(shows_retransmission));
     }
 
     #[test]
