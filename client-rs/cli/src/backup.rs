@@ -5,12 +5,15 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
 use leasehold::Client;
 use leasehold::ids::{ClusterId, ShardId};
 use leasehold_backup::{Contents, Error, Place, ShardContents, Source};
 use leasehold_protocol::reply::{BackupReply, ErrorReply};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
 use super::exit::{CliError, FAILED};
 use super::options::Options;
@@ -57,7 +60,8 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
             let (place, client) = (Place::parse(&place)?, options.connect().await?);
             let (source, wall_ms) = (Online(&client), wall_ms().map_err(CliError::Io)?);
             let mut stop = Stop::new()?;
-            let created = leasehold_backup::create(&source, &place, wall_ms, stop.comes()).await;
+            let created =
+                stop.run(|stop| leasehold_backup::create(&source, &place, wall_ms, stop)).await;
             stop.or(|| tell(options, "written", &place, &created?))
         }
         Verb::Verify(PlaceArg { place }) => {
@@ -67,7 +71,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         }
         Verb::Fetch(FetchArgs { object, file }) => {
             let (place, mut stop) = (Place::parse(&object)?, Stop::new()?);
-            let fetched = leasehold_backup::fetch(&place, &file, stop.comes()).await;
+            let fetched = stop.run(|stop| leasehold_backup::fetch(&place, &file, stop)).await;
             stop.or(|| tell(options, "fetched", &place, &fetched?))
         }
     }
@@ -84,8 +88,21 @@ impl Stop {
         Ok(Self { signals: Signals::new()?, caught: None })
     }
 
-    async fn comes(&mut self) {
-        self.caught = Some(self.signals.next().await);
+    /// Runs work that removes its draft when it is stopped. A second signal does not wait for that.
+    async fn run<F: Future<Output = Result<Contents, Error>>>(
+        &mut self,
+        work: impl FnOnce(LocalBoxFuture<'static, ()>) -> F,
+    ) -> Result<Contents, Error> {
+        let (stop, is_stopped) = oneshot::channel::<()>();
+        let signals = async {
+            self.caught = Some(self.signals.next().await);
+            drop(stop);
+            self.signals.next().await;
+        };
+        tokio::select! {
+            result = work(is_stopped.map(drop).boxed_local()) => result,
+            () = signals => Err(Error::Stopped),
+        }
     }
 
     /// Dies of the signal if one has come, or else goes on.

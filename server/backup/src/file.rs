@@ -67,6 +67,13 @@ impl FileDraft {
     }
 }
 
+impl Drop for FileDraft {
+    /// For a caller that drops the whole future. `discard` reports what cannot be removed.
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.draft);
+    }
+}
+
 impl Draft for FileDraft {
     async fn begin(&mut self) -> Result<(), Error> {
         // Of an earlier attempt.

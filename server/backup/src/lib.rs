@@ -99,10 +99,11 @@ pub async fn create(
     wall_ms: u64,
     stop: impl Future<Output = ()>,
 ) -> Result<Contents, Error> {
+    let mut stop = pin!(stop);
     match place {
         Place::File(path) => create_with(source, FileDraft::new(path)?, place, wall_ms, stop).await,
         Place::Object(name) => {
-            let draft = ObjectDraft::new(Object::open(name)?).await?;
+            let draft = unless(&mut stop, ObjectDraft::new(Object::open(name)?)).await?;
             create_with(source, draft, place, wall_ms, stop).await
         }
     }
@@ -147,10 +148,10 @@ pub async fn fetch(
     published.and_then(|contents| discarded.map(|()| contents))
 }
 
-async fn unless(
+async fn unless<T>(
     stop: impl Future<Output = ()>,
-    work: impl Future<Output = Result<Contents, Error>>,
-) -> Result<Contents, Error> {
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
     match select(pin!(stop), pin!(work)).await {
         Either::Left(_) => Err(Error::Stopped),
         Either::Right((result, _)) => result,
