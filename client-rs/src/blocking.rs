@@ -108,7 +108,7 @@ impl Client {
     /// Releases everything and waits until the cluster has confirmed it; see
     /// `leasehold::Client::close`.
     pub fn close(self) -> Result<(), Error> {
-        block_on(self.client.close())
+        block_on(self.client.close_from_thread())
     }
 
     /// See `leasehold::Client::shares_cpu`.
@@ -138,7 +138,7 @@ impl Session {
 
     /// See `leasehold::Session::close`.
     pub fn close(self) -> Result<(), Error> {
-        block_on(self.session.close())
+        block_on(self.session.close_from_thread())
     }
 }
 

@@ -15,8 +15,10 @@ use tokio::runtime::Handle;
 use crate::admin::Identity;
 use crate::clock::BootTime;
 use crate::config::Config;
+use crate::config::environment::LOCAL_NODE;
 use crate::core::{CallId, CallRequest, Core, OpId};
 use crate::election::Election;
+use crate::engine::completions::Answer;
 use crate::engine::worker::Worker;
 use crate::engine::{Engine, dial};
 use crate::error::{Error, Failure, runtime_ended, unexpected_reply};
@@ -26,6 +28,7 @@ use crate::session::{Session, SessionBuilder};
 use crate::shield::shielded;
 use crate::threads::{self, ThreadId};
 use crate::timer;
+use crate::users::Caller;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
 
 /// A client's thread that is later than this, at its start or at a deadline, counts as starved.
@@ -141,7 +144,9 @@ impl Client {
             if failure.code == ErrorCode::UNREACHABLE
                 && let Some(why) = dial::why_unconnected(&inner.engine, &inner.config.endpoints)
             {
-                failure.message = why;
+                let is_default = inner.config.endpoints == [LOCAL_NODE];
+                let advice = "; set LEASEHOLD_ENDPOINTS, or start a node with `leaseholdd dev`";
+                failure.message = why + if is_default { advice } else { "" };
             }
             return Err(Error::from(failure).about("no endpoint could be used"));
         }
@@ -312,11 +317,29 @@ impl Client {
     /// the cluster has confirmed it, but no longer than the call timeout. An error is the first
     /// thing that was not confirmed; it ends with its TTL at the latest. Guards that still exist see
     /// `LossCause::SessionClosed`. Clones of the client can still read and open new sessions.
+    ///
+    /// No lock is freed under the work of another thread or task. If one has acquired or checked a lock, that
+    /// passes on only when its guard is dropped or its TTL has passed. On executors other than tokio, this
+    /// goes for every guard that still exists. The call waits for such work only if `Guard::run` or a group stops it.
     pub async fn close(self) -> Result<(), Error> {
+        self.close_by(Caller::in_async_code()).await
+    }
+
+    /// Like `close`, for a thread that runs no async code. It begins with this call.
+    #[doc(hidden)]
+    pub fn close_from_thread(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+        self.close_by(Caller::blocking())
+    }
+
+    fn close_by(self, closer: Caller) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let answer = self.inner.engine.enter(|inner, now| {
-            inner.core.close_all(now);
+            inner.core.close_all(now, closer);
             inner.await_given_back()
         });
+        self.confirmation(answer)
+    }
+
+    async fn confirmation(self, answer: Answer<()>) -> Result<(), Error> {
         tokio::select! {
             biased;
             answer = answer => Ok(answer.unwrap_or_else(|_| Err(runtime_ended()))?),

@@ -2,7 +2,7 @@
 //! anything is sent.
 
 pub(crate) mod cpus;
-mod environment;
+pub(crate) mod environment;
 mod scheduling;
 
 use std::path::{Path, PathBuf};

@@ -99,6 +99,7 @@ mod threads;
 mod timer;
 #[cfg(feature = "__tls")]
 mod tls;
+mod users;
 pub mod watch;
 
 /// Identifiers and counters: nodes, shards, leases, tokens, revisions.

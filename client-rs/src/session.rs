@@ -9,6 +9,7 @@ use crate::client::{ClientInner, random_secret};
 use crate::core::{PoolKind, SessionId};
 use crate::error::{Error, runtime_ended};
 use crate::lock::{LockAllRequest, LockEachRequest, LockRequest, millis};
+use crate::users::Caller;
 
 /// The TTL unless another is set.
 const TTL: Duration = Duration::from_secs(15);
@@ -68,7 +69,8 @@ impl Session {
 
     /// Ends the session now, with everything it holds and waits for. Guards that still exist see
     /// `LossCause::SessionClosed`. Work under `run` is interrupted, so its lock-delay follows. Holds with a
-    /// lease of their own stay.
+    /// lease of their own stay. As in [`Client::close`](crate::Client::close), so do those that another thread or
+    /// task uses, until their guards are dropped or their TTL has passed.
     ///
     /// After a success the program may exit: the cluster has also confirmed the end of each lock that was
     /// dropped or abandoned before. A lock that was lost, or whose TTL has passed, expires by itself instead.
@@ -79,9 +81,19 @@ impl Session {
     /// If all its guards are being released, you need not wait for that first. Awaited together, the
     /// releases and the close take the time of one request.
     pub fn close(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+        self.close_by(Caller::in_async_code())
+    }
+
+    /// Like `close`, for a thread that runs no async code.
+    #[doc(hidden)]
+    pub fn close_from_thread(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+        self.close_by(Caller::blocking())
+    }
+
+    fn close_by(self, closer: Caller) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let id = self.inner.id;
         let answer = self.inner.client.engine.enter(|inner, now| {
-            inner.core.close_session(now, id);
+            inner.core.close_session_by(now, id, closer);
             inner.await_close(id)
         });
         async move {

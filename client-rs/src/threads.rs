@@ -114,6 +114,7 @@ fn start(
     let (_placing, placed) = mpsc::sync_channel::<()>(0);
     let thread = Builder::new().name(name.to_owned()).spawn(move || {
         IS_OURS.set(true);
+        crate::users::exempt_this_thread();
         // If this thread had ended, some C libraries would place its creator instead.
         let _ = placed.recv();
         work();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use leasehold::{Client, Config, Error, Guard, Session};
 use leasehold_workload::{Plan, Role};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -55,9 +56,14 @@ pub(crate) async fn start(Plan { role, shortest_ttl }: Plan) -> Result<(), Error
         return users[0].open_doomed_sessions().await;
     }
     if role == Role::Closer {
-        let guards = users[0].take_locks_to_close().await?;
-        tokio::spawn(users[0].close_when_measured(guards));
-        return Ok(());
+        // In one task, because a close frees only the locks of its own.
+        let (closer, (ready, has_locks)) = (users[0], oneshot::channel());
+        tokio::spawn(async move {
+            let taken = closer.take_locks_to_close().await;
+            let _ = ready.send(taken.as_ref().map(drop).map_err(Error::clone));
+            closer.close_when_measured(taken?).await
+        });
+        return has_locks.await.expect("the task tells");
     }
     let is_short = matches!(role, Role::Light | Role::Holders | Role::FewHolders);
     let kept_ttl = if is_short { shortest_ttl } else { KEPT_TTL };
@@ -173,11 +179,10 @@ impl User {
             let session = self.client.session(CLOSER_TTL)?;
             let lock = |lock| {
                 let request = session.lock(self.key(format_args!("{number}/{lock}")));
-                request.lock_delay(CLOSER_LOCK_DELAY).into_future()
+                request.lock_delay(CLOSER_LOCK_DELAY).begin()
             };
-            let locking: JoinSet<_> = (0..CLOSER_LOCKS_PER_SESSION).map(lock).collect();
-            for guard in locking.join_all().await {
-                guards.push(guard?);
+            for request in (0..CLOSER_LOCKS_PER_SESSION).map(lock).collect::<Vec<_>>() {
+                guards.push(request.await?);
             }
         }
         Ok(guards)

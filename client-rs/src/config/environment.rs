@@ -3,7 +3,7 @@
 use super::Config;
 use crate::error::{Error, invalid_config};
 
-const LOCAL_NODE: &str = "127.0.0.1:7400";
+pub(crate) const LOCAL_NODE: &str = "127.0.0.1:7400";
 const IDENTITY: [&str; 3] = ["cert", "cert-key", "access-token-file"];
 
 impl Config {

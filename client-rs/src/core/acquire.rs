@@ -6,8 +6,7 @@
 //! renewal has shown that it is current, unless it is to be detached (`handover`).
 //!
 //! An acquire whose wait is over, or whose caller no longer waits, is cancelled under the number
-//! that it reserved for that. The committed outcome counts. If nobody waits any more and the lock
-//! was granted all the same, it is released.
+//! that it reserved for that. If the lock was granted all the same, it is released.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use super::handover::NO_SESSION;
 use super::interrupted::LeaseEnd;
 use super::lease::{Lease, refusal_of};
 use super::options::{Further, Options};
+use super::patience::LAST_ANSWER;
 use super::release::drift;
 use super::requeue::Aside;
 use super::settle::{Adoption, OWN_GRANT, Versions};
@@ -164,6 +164,12 @@ impl Op {
         self.timed
     }
 
+    /// Whether its grant must be given back. A key that was free counts even if the answer takes longer than a short limit.
+    fn is_too_late(&self, now: BootTime) -> bool {
+        let overtime = if self.queued_as.is_some() { Duration::ZERO } else { LAST_ANSWER };
+        now.since(self.wait_until) > overtime
+    }
+
     /// Whether a cancel or a release of it is under way.
     pub(super) fn is_leaving(&self) -> bool {
         self.cancel.is_some() || self.release.is_some()
@@ -195,6 +201,11 @@ impl Op {
     pub(super) fn held_by(&self) -> Option<LeaseKey> {
         self.grant?;
         self.own_lease.or(Some(self.lease))
+    }
+
+    /// Whether it was in use at a close, and so stays held although its loss was reported (`lingering`).
+    pub(super) fn outlasts_close(&self) -> bool {
+        self.cell.as_ref().is_some_and(|cell| cell.has_outlasted_close())
     }
 
     /// Returns why it is lost, if a reader has seen that by the clock.
@@ -759,6 +770,9 @@ impl Core {
 
     /// Reports a hold, which is current, to its caller.
     pub(super) fn report(&mut self, id: OpId) {
+        if self.ops[&id].is_too_late(self.now) {
+            return self.give_up(id, Some(Failure::of(ErrorCode::TIMED_OUT)));
+        }
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         let holder = op.held_by().expect("it was granted");
         let grant = op.grant.as_ref().expect("it was granted");
@@ -802,7 +816,7 @@ impl Core {
         let end_on_close = self.end_of_hold(&self.ops[&id]);
         let op = self.ops.get_mut(&id).expect("just looked up");
         if let Some(cell) = &op.cell {
-            if let Some(cause) = cell.lose(cause) {
+            if let Some(cause) = cell.lose(cause).filter(|_| !cell.has_outlasted_close()) {
                 let (key, cell) = (op.key.clone(), Arc::clone(cell));
                 let change = HoldChange::Lost(cause);
                 self.events.push_back(Event::Hold { op: id, key, cell, change });
@@ -870,6 +884,7 @@ impl Core {
             lease.capped.retain(|(_, capped)| *capped != id);
             lease.forget_hold(id, op.tokens());
         }
+        self.stop_awaiting(op.lease, id);
         if let Some(own) = op.own_lease {
             self.remove_lease(own);
         }

@@ -81,7 +81,8 @@ impl Core {
     /// `arm` the lease afterwards.
     pub(super) fn set_renew_at(&mut self, key: LeaseKey, at: BootTime) {
         self.leave_batch(key);
-        let Some(lease) = self.leases.get(&key).filter(|lease| lease.closing.is_none()) else {
+        let Some(lease) = self.leases.get(&key).filter(|it| it.closing.is_none() && !it.lingers)
+        else {
             return;
         };
         let (shard, Some(id)) = (lease.shard, lease.id) else { return };

@@ -16,6 +16,7 @@ use tokio::sync::futures::Notified;
 
 use super::Acquisition;
 use crate::clock::BootTime;
+use crate::users::{Caller, Users};
 
 /// Why a hold is at risk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,6 +235,8 @@ pub(crate) struct HoldCell {
     /// When the work counts as stuck, unless it reports progress.
     stuck_at: AtomicU64,
     pub(crate) acquisition: Acquisition,
+    pub(crate) users: Users,
+    has_outlasted_close: AtomicBool,
 }
 
 impl HoldCell {
@@ -256,6 +259,8 @@ impl HoldCell {
             progress_timeout: None,
             stuck_at: AtomicU64::new(BootTime::NEVER.0),
             acquisition: Acquisition::default(),
+            users: Users::default(),
+            has_outlasted_close: AtomicBool::new(false),
         }
     }
 
@@ -367,6 +372,22 @@ impl HoldCell {
         let byte = LOST + cause as u8;
         let _ = self.ended.compare_exchange(LIVE, byte, Ordering::AcqRel, Ordering::Acquire);
         self.lost()
+    }
+
+    /// Marks the hold as lost because of a close. Returns whether somebody else may still be working under it.
+    pub(super) fn lose_to_close(&self, closer: Caller) -> bool {
+        let was_live = self.lose(LossCause::SessionClosed) == Some(LossCause::SessionClosed);
+        let may_be_working = matches!(self.work(), Work::Unknown | Work::Running);
+        was_live && may_be_working && self.users.has_other_than(closer)
+    }
+
+    pub(super) fn note_outlasted_close(&self) {
+        self.has_outlasted_close.store(true, Ordering::Release);
+    }
+
+    /// Whether a close has left it to its users (`lingering`).
+    pub(crate) fn has_outlasted_close(&self) -> bool {
+        self.has_outlasted_close.load(Ordering::Acquire)
     }
 
     /// Returns the loss, if one was latched.

@@ -37,7 +37,7 @@ use crate::error::{Failure, unexpected_reply};
 #[derive(Debug)]
 pub(crate) struct Lease {
     pub(super) shard: ShardId,
-    /// The session; `None` for a hold's own lease, and for one that is closing.
+    /// The session; `None` for a hold's own lease, and for one that lingers or is closing.
     pub(super) session: Option<SessionId>,
     /// The session or pool through which the program has got it.
     pub(super) owner: SessionId,
@@ -85,6 +85,8 @@ pub(crate) struct Lease {
     pub(super) kept_until: BootTime,
     /// Until then, closing it could cut short the lock-delay of a hold that was forced to end.
     pub(super) delayed_until: BootTime,
+    /// Whether it has outlasted a close, and is renewed no more (`lingering`).
+    pub(super) lingers: bool,
     /// Its last request (`closing`).
     pub(super) closing: Option<ExchangeId>,
     /// The same while that waits for other requests.
@@ -128,6 +130,7 @@ impl Lease {
             at_risk: false,
             kept_until: BootTime(0),
             delayed_until: BootTime(0),
+            lingers: false,
             closing: None,
             deferred_close: None,
         }
@@ -367,7 +370,7 @@ impl Core {
         // A hold of several keys is reported once, under its first token.
         let first = reported.filter(|(token, op)| self.ops[op].tokens().next() == Some(*token));
         self.events.extend(first.filter_map(|(_, id)| {
-            let op = &self.ops[id];
+            let op = Some(&self.ops[id]).filter(|op| !op.outlasts_close())?;
             let (key, cell) = (op.key.clone(), Arc::clone(op.cell.as_ref()?));
             Some(Event::Hold { op: *id, key, cell, change })
         }));
@@ -429,6 +432,7 @@ impl Core {
         self.leave_batch(key);
         let Some(lease) = self.leases.0.remove(&key) else { return };
         self.timers.cancel(Timer::Lease(key));
+        self.lingering.remove(&key);
         self.orphan(lease.opening, lease.shard, lease.secret);
         self.kill(lease.reading);
         self.kill(lease.closing);

@@ -43,6 +43,7 @@ pub(crate) mod lease_state;
 mod leftover;
 mod limit;
 mod line;
+mod lingering;
 mod member;
 mod numbers;
 mod options;
@@ -66,7 +67,7 @@ mod timers;
 mod transport;
 pub(crate) mod watch;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ use self::key::SpareKey;
 pub use self::latency::Latency;
 use self::lease::Leases;
 pub(crate) use self::options::{Further, Options, check_limit};
-pub(crate) use self::patience::Patience;
+pub(crate) use self::patience::{LAST_ANSWER, Patience};
 pub(crate) use self::pool::PoolKind;
 use self::pool::Pools;
 pub(crate) use self::reports::LeaseReport;
@@ -224,6 +225,8 @@ pub(crate) struct Core {
     side_sessions: BTreeMap<SessionId, side_session::SideSessions>,
     held_keys: HeldKeys,
     leases: Leases,
+    /// The lingering leases for which a close still waits, with the ops that it waits for.
+    lingering: BTreeMap<LeaseKey, BTreeSet<OpId>>,
     batches: IdTable<BatchId, RenewalBatch>,
     /// Boxed, because a client may have many.
     ops: IdTable<OpId, Box<Op>>,
@@ -271,6 +274,7 @@ impl Core {
             side_sessions: BTreeMap::new(),
             held_keys: HeldKeys::default(),
             leases: Leases::new(),
+            lingering: BTreeMap::new(),
             batches: IdTable::new(),
             ops: IdTable::new(),
             overtime: VecDeque::new(),
@@ -419,7 +423,7 @@ impl Core {
     #[cfg(test)]
     fn assert_empty(&self) {
         assert!(self.ops.is_empty(), "{:?}", self.ops);
-        assert!(self.leases.is_empty(), "{:?}", self.leases);
+        assert!(self.leases.is_empty() && self.lingering.is_empty(), "{:?}", self.leases);
         assert!(self.batches.is_empty(), "{:?}", self.batches);
         assert!(self.sessions.is_empty(), "{:?}", self.sessions);
         assert!(self.pools.is_empty(), "{:?}", self.pools);

@@ -19,8 +19,8 @@ use super::transport::Exchange;
 use super::{Core, LeaseKey, OpId, Timer};
 use crate::error::Failure;
 
-/// How long the cluster has after the limit to confirm the end of the wait, or a last-minute grant.
-const LAST_ANSWER: Duration = Duration::from_secs(1);
+/// How long the cluster has after the limit to confirm the end of the wait, or the grant of a free key.
+pub(crate) const LAST_ANSWER: Duration = Duration::from_secs(1);
 
 /// What a waiting acquire outlasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

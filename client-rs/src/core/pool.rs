@@ -162,7 +162,7 @@ impl Core {
     }
 
     /// Returns the members of a pool; none for another session.
-    fn members_of(&self, pool: SessionId) -> Vec<SessionId> {
+    pub(super) fn members_of(&self, pool: SessionId) -> Vec<SessionId> {
         let classes = self.classes_of(pool).into_iter().map(|id| &self.pools.classes[&id]);
         classes.flat_map(|class| class.members.keys().copied()).collect()
     }

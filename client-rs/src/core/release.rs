@@ -34,7 +34,7 @@ impl Op {
     }
 
     /// Whether its release waits for the end of its lock-delay (`interrupted`).
-    fn is_held_back(&self, now: BootTime) -> bool {
+    pub(super) fn is_held_back(&self, now: BootTime) -> bool {
         self.own_lease.is_none() && now < self.kept_until
     }
 
@@ -122,8 +122,12 @@ impl Core {
         if let Some(cell) = &op.cell {
             cell.release();
             if let Some(cause) = cell.lost() {
-                // The clock shows the hold as lost, although the core's timer has not fired yet.
-                self.lose_hold(id, cause);
+                if op.outlasts_close() {
+                    self.let_go(id);
+                } else {
+                    // The clock shows the hold as lost, although the core's timer has not fired yet.
+                    self.lose_hold(id, cause);
+                }
                 return Err(Failure::new(ErrorCode::LEASE_DEAD, "the hold had ended before"));
             }
         }

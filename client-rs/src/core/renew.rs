@@ -166,7 +166,8 @@ impl Core {
     pub(crate) fn renew(&mut self, now: BootTime, op: OpId) -> Result<CallId, Failure> {
         self.admit(now)?;
         let lost = || Failure::new(ErrorCode::LEASE_DEAD, "the hold has ended");
-        let key = self.ops.get(&op).and_then(|op| op.held_by()).ok_or_else(lost)?;
+        let key = self.ops.get(&op).filter(|op| !op.outlasts_close());
+        let key = key.and_then(|op| op.held_by()).ok_or_else(lost)?;
         if self.calls.len() >= CALLS_MAX {
             return Err(Failure::of(ErrorCode::BUSY));
         }

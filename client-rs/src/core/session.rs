@@ -19,6 +19,7 @@ use super::transport::Class;
 use super::{ClassId, Core, Event, LeaseKey, PoolKind, SESSIONS_MAX, SessionId, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
+use crate::users::Caller;
 
 /// See the module.
 #[derive(Debug)]
@@ -113,10 +114,15 @@ impl Core {
         self.siblings_of(key).filter(|sibling| is_stuck || is_parent_of(sibling)).collect()
     }
 
-    /// Ends a session with everything it holds and waits for, except holds with a lease of their
-    /// own. `Event::Closed` follows, even if the session is closed already. Its leases are not
-    /// renewed any more.
+    /// Like `close_session_by`, where no guard exists.
     pub(crate) fn close_session(&mut self, now: BootTime, id: SessionId) {
+        self.close_session_by(now, id, Caller::Unknown);
+    }
+
+    /// Ends a session with everything it holds and waits for, except holds with a lease of their
+    /// own, and those that others use (`lingering`). `Event::Closed` follows, even if the session
+    /// is closed already. Its leases are not renewed any more.
+    pub(crate) fn close_session_by(&mut self, now: BootTime, id: SessionId, closer: Caller) {
         self.tick(now);
         let Some(session) = self.sessions.get_mut(&id) else {
             let result = if self.broken { Err(Self::failure()) } else { Ok(()) };
@@ -124,6 +130,9 @@ impl Core {
         };
         if session.is_close_awaited {
             return;
+        }
+        for key in self.leases_with_holds(id) {
+            self.linger_if_in_use(key, closer);
         }
         self.close_members(id);
         self.close_side_sessions(id);
@@ -133,6 +142,13 @@ impl Core {
         session.is_close_awaited = true;
         self.timers.set(Timer::Session(id), self.now.after(self.timing.call));
         self.finish_close(id);
+    }
+
+    /// Returns those leases of a session, its members and its side sessions that hold something.
+    fn leases_with_holds(&self, id: SessionId) -> Vec<LeaseKey> {
+        let family = self.members_of(id).into_iter().chain(self.side_sessions_of(id)).chain([id]);
+        let leases = family.flat_map(|session| self.sessions[&session].leases.values().copied());
+        leases.filter(|key| !self.leases[key].holds.is_empty()).collect()
     }
 
     /// Closes a member or a side session. Its owner awaits the confirmation.
@@ -204,17 +220,20 @@ impl Core {
 
     /// Ends all sessions and releases the holds with their own leases. `is_giving_back` is true
     /// until the cluster has confirmed it.
-    pub(crate) fn close_all(&mut self, now: BootTime) {
+    pub(crate) fn close_all(&mut self, now: BootTime, closer: Caller) {
         // Only what this close cannot confirm counts. A client that has failed confirms nothing.
         self.unconfirmed = self.broken.then(Self::failure);
         self.tick(now);
         for session in
             self.sessions.ids(|session| matches!(session.role, Role::Single | Role::Pool(_)))
         {
-            self.close_session(now, session);
+            self.close_session_by(now, session, closer);
         }
-        let is_wanted = |op: &Op| op.release.is_none() && !op.abandoned;
+        let is_wanted = |op: &Op| op.release.is_none() && !op.abandoned && !op.outlasts_close();
         for id in self.ops.ids(|op| is_wanted(op)) {
+            if let Some(own) = self.ops.get(&id).and_then(|op| op.own_lease) {
+                self.linger_if_in_use(own, closer);
+            }
             // The end of an earlier one may have ended this one too.
             let Some(op) = self.ops.get(&id).filter(|op| is_wanted(op)) else { continue };
             if op.cell.is_some() {
@@ -226,10 +245,11 @@ impl Core {
         }
     }
 
-    /// Whether a request is under way that ends a hold or a wait of this client.
+    /// Whether a request is under way that ends a hold or a wait of this client, or will soon be.
     pub(crate) fn is_giving_back(&self) -> bool {
-        // The second test would take long in a large backlog.
-        self.transport.is_sending(Class::Control)
+        // The last test would take long in a large backlog.
+        !self.lingering.is_empty()
+            || self.transport.is_sending(Class::Control)
             || self.transport.exchanges().any(|exchange| exchange.tag().owner.gives_back())
     }
 

@@ -74,6 +74,10 @@ impl Crowd {
         })
     }
 
+    pub(super) fn is_on_its_thread(&self) -> bool {
+        thread::current().id() == self.thread
+    }
+
     fn poll_tasks(&self) {
         let tasks = lock(&self.tasks).clone();
         for task in tasks.iter().filter_map(Weak::upgrade) {
@@ -95,7 +99,7 @@ impl Engine {
         // Calls on several threads may be miscounted, which does no harm.
         let calls = (crowd.calls.load(Relaxed) + 1) % CALLS_PER_TURN;
         crowd.calls.store(calls, Relaxed);
-        if calls == 0 && Handle::try_current().is_ok() && thread::current().id() == crowd.thread {
+        if calls == 0 && Handle::try_current().is_ok() && crowd.is_on_its_thread() {
             let _inside = self.runtime.enter();
             shielded(|| crowd.poll_tasks());
         }

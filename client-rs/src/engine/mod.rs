@@ -6,7 +6,7 @@
 //! While the lock is held, no socket is touched and no caller is woken: a waker is the caller's
 //! code and may call the client again.
 //!
-//! Background work is one timer task per client and one task per connection, on the runtime in
+//! Background work is two tasks per client and one per connection, on the runtime in
 //! which the client was made. They end when the client and everything made from it are dropped and
 //! the last requests have been handed to the sockets. Neither a blocked task stops them (`blocked_worker`), nor a
 //! crowd of callers (`crowded_runtime`).
@@ -94,6 +94,8 @@ pub(crate) struct Engine {
     contenders: AtomicUsize,
     releases: Releases,
     timer: Notify,
+    /// Asks `serve_other_threads` to notify `timer`.
+    timer_relay: Notify,
     runtime: Handle,
     /// Only on a multi-thread runtime.
     tasks: Option<Tasks>,
@@ -147,6 +149,7 @@ impl Engine {
             contenders: AtomicUsize::new(0),
             releases: Releases::default(),
             timer: Notify::new(),
+            timer_relay: Notify::new(),
             tasks: is_multi_thread.then(Tasks::default),
             crowd: (!is_multi_thread && worker.is_none()).then(Crowd::new),
             runtime,
@@ -161,14 +164,12 @@ impl Engine {
             engine.lock().core.begin_lease_reports();
         }
         let end = End(Arc::clone(&engine));
+        let (is_running, has_ended) = oneshot::channel::<()>();
         engine.spawn(async move {
-            tokio::select! {
-                biased;
-                () = run_timer(end.engine(), alarm) => {}
-                never = releases::start_left(end.engine()) => never,
-                never = follow_files(end.engine()) => never,
-            }
+            run_timer(end.engine(), alarm).await;
+            drop(is_running);
         });
+        engine.spawn(serve_other_threads(Arc::clone(&engine), has_ended));
         if let Err(error) = blocked_worker::watch(&engine) {
             tracing::warn!(%error, "the client has no watchdog, so a blocked task can cost locks");
         }
@@ -328,19 +329,24 @@ impl Engine {
         }
         if let Some(next) = inner.core.deadline_before(inner.wakes_at) {
             inner.wakes_at = next;
-            self.timer.notify_one();
+            self.wake_timer();
         } else if inner.core.renewals_total() != inner.renewals_seen {
             // The alarm is set for a renewal that stays unanswered. Moving it while the thread is awake is
             // cheaper than letting it ring.
-            self.timer.notify_one();
+            self.wake_timer();
         }
         deliveries
+    }
+
+    fn wake_timer(&self) {
+        let is_far = self.crowd.as_ref().is_some_and(|crowd| !crowd.is_on_its_thread());
+        if is_far { &self.timer_relay } else { &self.timer }.notify_one();
     }
 
     /// Called when all handles were dropped.
     pub(crate) fn say_goodbye(self: &Arc<Self>) {
         self.enter(|inner, now| inner.ends_at = Some(now.after(GOODBYE)));
-        self.timer.notify_one();
+        self.wake_timer();
     }
 }
 
@@ -484,6 +490,24 @@ impl Drop for End {
         drop(inner);
         deliver(left);
         shielded(|| self.0.releases.end());
+    }
+}
+
+/// Does all that other threads wake a task for, until the timer task ends. A busy runtime takes such
+/// wake-ups last, and a task that waits among them does not hear its alarm.
+async fn serve_other_threads(engine: Arc<Engine>, has_ended: oneshot::Receiver<()>) {
+    let relay = async {
+        loop {
+            engine.timer_relay.notified().await;
+            engine.timer.notify_one();
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = has_ended => {}
+        () = relay => {}
+        never = releases::start_left(&engine) => never,
+        never = follow_files(&engine) => never,
     }
 }
 

@@ -233,6 +233,7 @@ impl Driver {
             } else {
                 let hold = async {
                     let guard = if let Some(guard) = initial { guard } else { request.await? };
+                    guard.monitor().disregard_users();
                     report(Report::Granted(role, guard.monitor()));
                     tokio::select! {
                         _ = guard.lost() => {}

@@ -243,8 +243,11 @@ impl Tenure {
             () = stopped => monitor.note_work(Work::Interrupted),
             _ = guard.ended() => {
                 monitor.note_work(Work::Interrupted);
-                // Until this claim ends, the worker does not join again and takes no partitions.
-                if monitor.hold.is_stuck() {
+                if monitor.hold.has_outlasted_close() {
+                    // The work was promised time, and the lease expires within its TTL.
+                    let _ = tokio::time::timeout(monitor.hold.ttl(), used).await;
+                } else if monitor.hold.is_stuck() {
+                    // Until this claim ends, the worker does not join again and takes no partitions.
                     tokio::select! {
                         () = used => {}
                         () = worker.closed() => {}

@@ -83,6 +83,7 @@ impl Guard {
     /// The fencing token. Each grant of a key has a higher token than all grants before it. It stays
     /// the same until the hold is upgraded.
     pub fn token(&self) -> Token {
+        self.monitor.note_user();
         self.monitor.token()
     }
 
@@ -153,6 +154,7 @@ impl Guard {
         keys: &[Vec<u8>],
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
+        self.monitor.note_user();
         self.monitor.note_work(Work::Running);
         tokio::select! {
             biased;

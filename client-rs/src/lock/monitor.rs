@@ -24,7 +24,32 @@ pub struct HoldMonitor {
 
 impl HoldMonitor {
     pub(super) fn new(held: Held) -> Self {
+        held.cell.users.add_caller();
         Self { cell: held.cell, noticed: 0 }
+    }
+
+    /// Makes the calling thread or task a user, under whom a close does not free the hold. For the C library.
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_user(&self) {
+        self.cell.users.add_caller();
+    }
+
+    /// Keeps every close from freeing the hold, even one by its only user. For the C library.
+    #[doc(hidden)]
+    pub fn outlast_close(&self) {
+        self.cell.users.add_unknown();
+    }
+
+    /// Whether a close has reported the hold as lost, and left it to its users. For the C library.
+    #[doc(hidden)]
+    pub fn has_outlasted_close(&self) -> bool {
+        self.cell.has_outlasted_close()
+    }
+
+    /// Lets every close free the hold, because no work depends on it.
+    pub(crate) fn disregard_users(&self) {
+        self.cell.users.disregard();
     }
 
     /// Has no effect once the release has begun.
@@ -34,7 +59,7 @@ impl HoldMonitor {
 
     /// Ends the hold as released, unless it is lost, if only by the clock.
     pub(super) fn mark_released(&self) {
-        if !self.remaining().is_zero() {
+        if !self.cell.remaining(BootTime::now()).is_zero() {
             self.cell.release();
         }
     }
@@ -71,11 +96,13 @@ impl HoldMonitor {
 
     /// See `Guard::remaining`.
     pub fn remaining(&self) -> Duration {
+        self.note_user();
         self.cell.remaining(BootTime::now())
     }
 
     /// See `Guard::state`.
     pub fn state(&self) -> HoldState {
+        self.note_user();
         self.cell.state(BootTime::now())
     }
 
@@ -167,7 +194,8 @@ pub struct HoldChanges(Steps<HoldMonitor, HoldState>);
 
 fn next_change(mut hold: HoldMonitor) -> Step<HoldMonitor, HoldState> {
     Box::pin(async move {
-        let state = if hold.goes_on().await { Some(hold.state()) } else { None };
+        let state =
+            if hold.goes_on().await { Some(hold.cell.state(BootTime::now())) } else { None };
         match state {
             Some(HoldState::Lost(_) | HoldState::Released) | None => {
                 (hold.cell.lost().map(HoldState::Lost), None)

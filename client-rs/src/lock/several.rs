@@ -17,7 +17,7 @@ use super::queue::QueuePositions;
 use super::release_requests::ReleaseRequests;
 use super::request::LockRequest;
 use crate::clock::BootTime;
-use crate::core::{Further, HoldState, LossCause};
+use crate::core::{Further, HoldState, LAST_ANSWER, LossCause};
 use crate::error::Error;
 use crate::keys::slots_of;
 use crate::session::Session;
@@ -318,11 +318,15 @@ impl LockEachRequest {
         self
     }
 
+    fn waits(&self) -> bool {
+        self.wait != Some(Duration::ZERO)
+    }
+
     async fn acquire_in_order(mut self) -> Result<Vec<Guard>, Error> {
         self.keys.sort_unstable();
         check(&self.keys)?;
         let until = self.wait.map(|wait| BootTime::now().after(wait));
-        self.patient &= self.wait != Some(Duration::ZERO);
+        self.patient &= self.waits();
         loop {
             let guards = self.acquire_once(until).await?;
             // An early key may have been lost while later ones were waited for.
@@ -343,6 +347,10 @@ impl LockEachRequest {
         let least = Duration::from_millis(self.patient.into());
         let mut guards = Vec::with_capacity(self.keys.len());
         for key in &self.keys {
+            if until.is_some_and(|until| BootTime::now().since(until) > LAST_ANSWER) && self.waits()
+            {
+                return Err(Error::from(ErrorCode::TIMED_OUT).about(&name(key)));
+            }
             let left = until.map(|until| until.since(BootTime::now()).max(least));
             let request = self.session.lock(key.clone()).value(self.value.clone());
             let request = waiting(request.lock_delay(self.delay), left, self.patient);

@@ -556,7 +556,9 @@ async fn an_election_has_one_leader_at_a_time_and_the_next_one_follows_at_once()
     assert_eq!(large.code(), ErrorCode::VALUE_TOO_LARGE);
     second.close().await.expect("confirmed");
     assert_eq!(next.lost().await, LossCause::SessionClosed);
-    assert_eq!(election.leader().await.expect("readable"), None);
+    assert!(election.leader().await.expect("readable").is_some(), "another task has won it");
+    drop(next);
+    eventually("nobody leads", async || election.leader().await.expect("readable").is_none()).await;
 }
 
 #[tokio::test]

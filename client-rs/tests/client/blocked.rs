@@ -4,10 +4,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use leasehold::watch::{WatchFrom, WatchItem, WatchTarget};
-use leasehold::{Client, Guard, HoldState, LossCause, Session};
+use leasehold::{Client, Config, Guard, HoldState, LossCause, Session};
 use leasehold_fake::TestServer;
 use leasehold_harness::clock::Deadline;
-use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, token_hash};
 use leasehold_harness::runtime;
 use leasehold_protocol::event::EventKind;
 
@@ -99,4 +99,33 @@ async fn the_fake_node_tells_a_watch_of_a_later_waiter() {
     let item = tokio::time::timeout(PATIENCE, watch.next()).await;
     let Ok(Some(Ok(WatchItem::Change { events, .. }))) = &item else { panic!("{item:?}") };
     assert!(matches!(events[0].kind, EventKind::Queued { .. }), "{events:?}");
+}
+
+/// A busy runtime of one thread takes the wake-ups from other threads last, and one of those reads the credentials.
+#[test]
+#[ignore = "slow"]
+fn a_queue_of_other_threads_tasks_costs_no_lock() {
+    const TOKEN: &str = "the-access-token-of-the-red-tenant";
+    let permissions = Some(format!("[red]\nlock = ['k']\ntoken-sha256 = '{}'", token_hash(TOKEN)));
+    let cluster = Cluster::start(Spec { nodes: 1, permissions, ..Spec::default() }).unwrap();
+    let file = cluster.path().join("token");
+    std::fs::write(&file, TOKEN).unwrap();
+    let config = Config::new(&cluster.endpoint_list()).unwrap().access_token_file(&file).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    assert_kept(runtime.block_on(async {
+        let client = Client::with_config(config).await.unwrap();
+        let guard = client.session(TTL).unwrap().lock("k").await.unwrap();
+        for _ in 0..100 {
+            tokio::spawn(async {
+                loop {
+                    std::thread::sleep(Duration::from_micros(100));
+                    tokio::task::yield_now().await;
+                }
+            });
+        }
+        let spawn_many = || (0..5_000).for_each(|_| drop(runtime.spawn(async {})));
+        std::thread::scope(|scope| scope.spawn(spawn_many).join()).unwrap();
+        tokio::time::sleep(TTL * 5 / 2).await;
+        guard.state()
+    }));
 }

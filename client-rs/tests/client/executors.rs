@@ -73,7 +73,9 @@ fn close_keeps_its_time_limit_outside_tokio() {
     let config = Config::new(&server.endpoint()).expect("valid");
     let client = spin_on(Client::with_config(config.call_timeout(Duration::from_secs(3))));
     let client = client.expect("connected");
-    let _guard = spin_on(client.session(Duration::from_mins(10)).expect("in range").lock("k"));
+    let session = client.session(Duration::from_mins(10)).expect("in range");
+    let guard = spin_on(session.lock("k"));
     server.mute(true);
+    drop(guard);
     spin_on(client.close()).expect_err("no answer");
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A module may use its own layer, and those before it. Names with a capital are exported from the crate's root.
 const LAYERS: [(&str, &str); 6] = [
-    ("basics", "clock credentials error fence ids shield stream ErrorKind"),
+    ("basics", "clock credentials error fence ids shield stream users ErrorKind"),
     ("the core, without I/O", "core"),
     ("settings", "config threads tls"),
     ("the driver", "engine metrics process_guard timer"),

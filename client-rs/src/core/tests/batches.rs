@@ -7,6 +7,7 @@ use leasehold_protocol::reply::{RenewReply, RenewResult, Reply};
 
 use super::super::{Held, HoldChange, HoldState, Intent, LossCause, OpId, SessionId, Timer, Wait};
 use super::rig::*;
+use crate::users::Caller;
 
 /// Opens sessions with a hold each. Their leases have descending ids, down to 1.
 fn hold_many(rig: &mut Rig, count: usize) -> Vec<(SessionId, OpId, Held)> {
@@ -131,7 +132,7 @@ fn a_closed_session_leaves_its_batch() {
     renew_for_a_ttl(&mut rig);
     rig.close_session(holds[1].0);
     assert_eq!(renew_for_a_ttl(&mut rig).last(), Some(&vec![1, 3]));
-    rig.core.close_all(rig.now);
+    rig.core.close_all(rig.now, Caller::Unknown);
     assert!(rig.core.batches.is_empty() && rig.core.renewals.is_empty());
 }
 

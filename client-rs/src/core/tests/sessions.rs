@@ -11,6 +11,7 @@ use super::super::{
     Wait,
 };
 use super::rig::*;
+use crate::users::Caller;
 
 fn closed() -> Outcome {
     Outcome::Closed { revision: Revision(9) }
@@ -46,7 +47,7 @@ fn a_close_reports_only_what_it_could_not_confirm_itself() {
     rig.release(op, false);
     let release = rig.take_release();
     rig.error(&release, ErrorCode::TOO_MANY_ITEMS, 0);
-    rig.core.close_all(rig.now);
+    rig.core.close_all(rig.now, Caller::Unknown);
     rig.turn();
     confirm_close(&mut rig);
     assert!(!rig.core.is_giving_back(), "{session:?}");
@@ -102,7 +103,7 @@ fn a_hold_whose_time_was_over_before_the_client_was_closed_has_expired() {
     rig.close_session(session);
     confirm_close(&mut rig);
     rig.sleep(TTL);
-    rig.core.close_all(rig.now);
+    rig.core.close_all(rig.now, Caller::Unknown);
     rig.turn();
     assert_eq!(rig.lost(op), [LossCause::Expired]);
     assert!(rig.sent.is_empty(), "another process may keep it: {:?}", rig.sent);
@@ -125,7 +126,7 @@ fn a_close_without_an_answer_ends_by_its_deadline() {
 fn what_was_not_confirmed_is_known_when_nothing_is_under_way_any_more() {
     let mut rig = Rig::new();
     rig.holding();
-    rig.core.close_all(rig.now);
+    rig.core.close_all(rig.now, Caller::Unknown);
     rig.turn();
     assert!(rig.core.is_giving_back() && rig.core.take_unconfirmed().is_none());
     rig.advance(TTL);
@@ -133,7 +134,7 @@ fn what_was_not_confirmed_is_known_when_nothing_is_under_way_any_more() {
     assert_eq!(rig.core.take_unconfirmed().expect("no answer").code, ErrorCode::DEADLINE);
     rig.sent.clear();
     rig.holding();
-    rig.core.close_all(rig.now);
+    rig.core.close_all(rig.now, Caller::Unknown);
     rig.turn();
     confirm_close(&mut rig);
     assert!(!rig.core.is_giving_back() && rig.core.take_unconfirmed().is_none());

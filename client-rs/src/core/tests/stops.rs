@@ -10,6 +10,7 @@ use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, Request};
 use super::rig::{Rig, TTL, TTL_MS, ms};
 use crate::core::id_table::STEPS;
 use crate::core::{Event, Held, HoldState, LossCause, OpId, Options, Wait, Work};
+use crate::users::Caller;
 
 const DELAYED: Options = Options { delay_ms: 60_000, ..Options::PLAIN };
 
@@ -107,7 +108,7 @@ fn a_release_succeeds_if_a_renewal_sees_its_effect_first() {
 fn closing_the_client_just_before_the_loss_is_a_loss() {
     let (mut rig, [_]) = holds(DELAYED);
     rig.advance(TTL * 9 / 10);
-    rig.core.close_all(rig.now);
+    rig.core.close_all(rig.now, Caller::Unknown);
     rig.turn();
     assert_eq!(abandoned(&mut rig).as_deref(), Some(CAUSE_RAN_OUT));
     assert!(!has_released(&rig));
@@ -127,7 +128,7 @@ fn a_hold_with_its_own_lease_runs_out_only_if_the_library_renews_it() {
         rig.acquired(op).expect("granted");
         rig.advance(TTL * 9 / 10);
         if closes {
-            rig.core.close_all(rig.now);
+            rig.core.close_all(rig.now, Caller::Unknown);
             rig.turn();
         } else {
             assert_eq!(release(&mut rig, op), Ok(()));
@@ -177,4 +178,57 @@ fn ten_times_the_abandoned_holds_take_about_ten_times_the_steps() {
     }
     let (few, many) = (steps::<50>(), steps::<500>());
     assert!(many < 12 * few, "{few} and {many} steps");
+}
+
+/// Closes the client while other threads use the first `USED` holds.
+fn close_in_use<const COUNT: usize, const USED: usize>(
+    options: Options,
+    work: Work,
+) -> (Rig, [(OpId, Held); COUNT]) {
+    let (mut rig, holds) = holds::<COUNT>(options);
+    for (_, held) in &holds[..USED] {
+        held.cell.users.add_unknown();
+        held.cell.note_work(work);
+    }
+    rig.core.close_all(rig.now, Caller::Unknown);
+    rig.turn();
+    for (op, held) in &holds {
+        assert_eq!(rig.state(held), HoldState::Lost(LossCause::SessionClosed));
+        assert_eq!(rig.lost(*op), [LossCause::SessionClosed]);
+    }
+    (rig, holds)
+}
+
+#[test]
+fn a_close_leaves_a_hold_to_its_user_who_then_gets_the_lock_delay() {
+    for work in [Work::Unknown, Work::Running] {
+        let (mut rig, [(op, _)]) = close_in_use::<1, 1>(DELAYED, work);
+        rig.advance(TTL / 2);
+        assert!(rig.find(|request| matches!(request, Request::Renew(_))).is_none());
+        assert!(!has_released(&rig) && abandoned(&mut rig).is_none());
+        assert_eq!(rig.core.is_giving_back(), work == Work::Running);
+        assert_eq!(release(&mut rig, op), Err(ErrorCode::LEASE_DEAD));
+        assert_eq!(abandoned(&mut rig).as_deref(), Some(CAUSE_INTERRUPTED));
+    }
+}
+
+#[test]
+fn a_close_gives_back_the_idle_neighbour_of_a_hold_in_use_which_expires() {
+    let (mut rig, _holds) = close_in_use::<2, 1>(Options::PLAIN, Work::Unknown);
+    rig.take_release();
+    assert!(!has_released(&rig), "the lease stays");
+    rig.advance(TTL);
+    assert_eq!(abandoned(&mut rig).as_deref(), Some(CAUSE_RAN_OUT));
+}
+
+#[test]
+fn a_grant_after_the_limit_is_given_back() {
+    let (mut rig, session) = Rig::with_session();
+    let op = rig.acquire_as(session, "k", Wait::For(ms(500)), None, Options::PLAIN);
+    rig.opened();
+    let acquire = rig.take_acquire();
+    rig.advance(ms(2_000));
+    rig.grant(&acquire, 5, 0);
+    assert_eq!(rig.acquired(op).expect_err("too late").code, ErrorCode::TIMED_OUT);
+    rig.take_release();
 }

@@ -20,6 +20,9 @@ pub(crate) async fn tour(config: Config) -> Result<(), Error> {
     let kept = rival.lock("kept").await?;
     client.clone().close().await?;
     assert_eq!(kept.lost().await, LossCause::SessionClosed);
+    // Only tokio can tell that no other task uses it.
+    drop(kept);
+    client.clone().close().await?;
     assert!(client.get("kept").await?.info.holders.is_empty());
     Ok(())
 }

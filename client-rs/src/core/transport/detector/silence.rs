@@ -80,7 +80,9 @@ impl Detector {
     pub(in crate::core::transport) fn check_conn(&mut self, context: &Context<'_>, id: ConnId) {
         let conn = &context.conns[id];
         let action = match conn.unanswered_ping().map(|sent| context.now.since(sent)) {
-            _ if !conn.is_ready => Action::Close { conn: id, why: "no handshake in time" },
+            _ if !conn.is_ready => {
+                Action::Close { conn: id, why: "no handshake in time; is it a node's client port?" }
+            }
             _ if conn.role == Role::Overflow && conn.is_idle() => {
                 Action::Close { conn: id, why: "no longer needed" }
             }

@@ -73,6 +73,10 @@ pub(super) struct Judge {
     delayed_until: BTreeMap<Token, BootTime>,
     /// The holds that a program was told of while they were valid.
     reported: BTreeSet<Token>,
+    /// The holds that are in use after a close, with the times until which their users may rely on them.
+    in_use: BTreeMap<Token, BootTime>,
+    /// Their leases.
+    lingering: BTreeSet<LeaseId>,
     /// A hold that was entered again outlasts the end of one entry.
     pub(super) reentered: BTreeSet<Token>,
     /// These belong to no session any more, and a cancelled take-over leaves them to expire.
@@ -91,6 +95,8 @@ impl Judge {
             deadlines: BTreeMap::new(),
             delayed_until: BTreeMap::new(),
             reported: BTreeSet::new(),
+            in_use: BTreeMap::new(),
+            lingering: BTreeSet::new(),
             reentered: BTreeSet::new(),
             handed_over: BTreeSet::new(),
         }
@@ -166,6 +172,14 @@ impl Judge {
         self.demand(late.is_none(), Rule::KeyIsFreed, format_args!("{late:?}"));
     }
 
+    /// Notes that the work under a hold that has outlasted a close has ended.
+    pub(super) fn let_go(&mut self, hold: &Hold) {
+        self.count("end of work after a close");
+        self.in_use.retain(|token, _| !hold.has_token(*token));
+        let end = self.now.min(hold.promised_until);
+        self.expect_lock_delay(hold, end, "its work went on after a close");
+    }
+
     /// Expects nothing more of a process that has ended.
     pub(super) fn excuse(&mut self, process: usize) {
         self.deadlines.retain(|_, (_, owner)| *owner != process);
@@ -197,6 +211,7 @@ pub(super) fn never_happened(counts: &BTreeMap<String, u64>) -> Vec<String> {
         "forced release",
         "stuck session",
         "confirmed close",
+        "end of work after a close",
         "quota_reached",
         "leases_full",
         "queue_full",
@@ -240,8 +255,9 @@ impl Program {
                 EventKind::Ended { token, .. } => {
                     self.judge.held.remove(&token);
                     let mut holds = self.tasks.iter().flat_map(|task| &task.holds);
-                    let is_relied_on =
-                        holds.any(|hold| hold.has_token(token) && hold.is_valid(now));
+                    let is_relied_on = holds
+                        .any(|hold| hold.has_token(token) && hold.is_valid(now))
+                        || self.judge.in_use.remove(&token).is_some_and(|until| now < until);
                     self.judge.demand(
                         !is_relied_on,
                         Rule::Exclusion,
@@ -304,6 +320,10 @@ impl Program {
     pub(super) fn judge_loss(&mut self, process: usize, hold: &Hold, cause: LossCause) {
         if cause == LossCause::SessionClosed {
             self.count_ending(process, hold, "Close");
+            if hold.cell.has_outlasted_close() {
+                self.judge.in_use.extend(hold.tokens().map(|token| (token, hold.promised_until)));
+                self.judge.lingering.extend(self.sim.clients[process].core.lease_of(hold.op));
+            }
             if hold.is_under_run {
                 self.judge.expect_lock_delay(hold, self.sim.now, "a close has stopped its work");
             }
@@ -427,7 +447,14 @@ impl Program {
         let is_still_wanted = is_own
             && matches!(self.processes[process].life, Life::ClosingSession { .. })
             && core.leases.any(|own| own.id == Some(lease) && !own.holds.is_empty());
+        // A lock-delay may still hold the release of another key back.
+        let is_in_use = self.judge.lingering.contains(&lease)
+            && authority.state.holds(lease).is_some_and(|claims| {
+                claims.waits.is_empty()
+                    && claims.holds.iter().any(|held| self.judge.in_use.contains_key(&held.token))
+            });
         has_expired(&lease)
+            || is_in_use
             || may_be_lost_early
             || may_be_unheard_of
             || is_still_wanted

@@ -7,12 +7,13 @@ use std::time::Duration;
 use leasehold_protocol::ids::{LeaseId, Secret};
 
 use super::plan::{Feature, TTLS, pick};
-use super::task::{Hold, Role, Task};
+use super::task::{Ending, Hold, Role, Task};
 use super::{Phase, Program, Step, label, line_key};
 use crate::clock::BootTime;
 use crate::core::cell::LeaseCell;
 use crate::core::tests::rig::ms;
 use crate::core::{Core, Event, HoldChange, OpId, PoolKind, SessionId};
+use crate::users::Caller;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Life {
@@ -46,6 +47,8 @@ pub(super) struct Process {
     pub(super) has_hung: bool,
     /// The holds whose releases it awaits.
     pub(super) releases: BTreeMap<OpId, Hold>,
+    /// The holds that have outlasted a close, with the times at which their work lets go.
+    pub(super) last_steps: Vec<(BootTime, Hold)>,
     /// The validity of each lease that its client has known.
     pub(super) leases: BTreeMap<LeaseId, Arc<LeaseCell>>,
     /// What its tasks will find when they no longer hang.
@@ -104,6 +107,7 @@ impl Program {
             pool,
             has_hung: false,
             releases: BTreeMap::new(),
+            last_steps: Vec::new(),
             leases: BTreeMap::new(),
             unread: Vec::new(),
         });
@@ -175,6 +179,11 @@ impl Program {
         if self.sim.clients[process].asleep_until > now {
             return;
         }
+        let steps = &mut self.processes[process].last_steps;
+        for (_, hold) in steps.extract_if(.., |(end, _)| *end <= now).collect::<Vec<_>>() {
+            self.judge.let_go(&hold);
+            self.end_hold(process, hold, Ending::Drop);
+        }
         match self.processes[process].life {
             Life::Hung { since, until } if until <= now => {
                 self.judge_hang(process, since);
@@ -202,6 +211,13 @@ impl Program {
         if self.sim.chance(50) {
             self.tasks_of(process).into_iter().for_each(|task| self.end_work(task));
         }
+        if self.sim.chance(50) {
+            for hold in self.holds_of(process).cloned().collect::<Vec<_>>() {
+                if self.sim.chance(60) {
+                    hold.cell.users.add_unknown();
+                }
+            }
+        }
         if self.sim.chance(65) {
             return self.close_session(process, true);
         }
@@ -215,7 +231,7 @@ impl Program {
             }
             self.call(process, |core, now| core.interrupt_all(now, "a test"));
         }
-        self.call(process, Core::close_all);
+        self.call(process, |core, now| core.close_all(now, Caller::Unknown));
     }
 
     pub(super) fn close_session(&mut self, process: usize, then_exits: bool) {
@@ -240,6 +256,7 @@ impl Program {
         assert!(self.phase < Phase::Waiting, "processes settle before that");
         self.judge.trace(format_args!("process {process} exits"));
         self.processes[process].life = Life::Ended;
+        self.processes[process].last_steps.clear();
         self.judge.excuse(process);
         for task in self.tasks_of(process) {
             self.tasks[task].holds.clear();

@@ -276,7 +276,7 @@ impl Program {
     }
 
     /// Makes the same calls as a `Guard`.
-    fn end_hold(&mut self, process: usize, hold: Hold, ending: Ending) {
+    pub(super) fn end_hold(&mut self, process: usize, hold: Hold, ending: Ending) {
         self.judge.trace(format_args!("process {process}: {ending:?} {:?}", hold.op));
         let was_valid = hold.is_valid(self.sim.now);
         if was_valid {
@@ -349,7 +349,12 @@ impl Program {
     pub(super) fn lost(&mut self, process: usize, op: OpId, cause: LossCause) {
         for index in self.tasks_of(process) {
             if let Some(hold) = self.tasks[index].holds.iter().find(|hold| hold.op == op) {
-                self.judge_loss(process, &hold.clone(), cause);
+                let hold = hold.clone();
+                self.judge_loss(process, &hold, cause);
+                if hold.cell.has_outlasted_close() {
+                    let end = self.sim.now.after(self.sim.rng.between(ms(0), ms(300)));
+                    self.processes[process].last_steps.push((end, hold));
+                }
                 self.tasks[index].due = self.sim.now;
             }
         }
