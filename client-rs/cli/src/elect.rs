@@ -54,7 +54,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
 async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let mut signals = Signals::new()?;
     let mut waiting = Waiting::new(&args.name, options.json, args.term.quiet());
-    let (config, wait) = (options.config()?.label(args.term.label()), args.term.wait());
+    let (config, wait) = (options.config()?.label(args.term.label(options)), args.term.wait());
     let in_vain = async |error: &Error| waiting.set_no_answer(error.message().to_owned());
     let (client, wait) = tokio::select! {
         connected = connect_within(options, config, wait, in_vain) => connected?,
@@ -74,7 +74,7 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
         elected = beside(campaign, waiting.follow(&client, positions)) => match elected {
             Ok(leadership) => leadership,
             Err(error) => {
-                return Err(withdraw(client, [&args.name].into_iter(), &args.term.label(), error).await.into());
+                return Err(withdraw(client, [&args.name].into_iter(), &args.term.label(options), error).await.into());
             }
         },
         signal = signals.next() => {

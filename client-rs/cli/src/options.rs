@@ -95,8 +95,8 @@ impl TlsOptions {
 
 impl Options {
     pub(super) fn config(&self) -> Result<Config, CliError> {
-        let label = label();
-        let mut config = Config::new(&self.endpoints)?.call_timeout(self.timeout()).label(label);
+        let mut config = Config::new(&self.endpoints)?.call_timeout(self.timeout());
+        config = config.label(self.label());
         config = self.tls.apply(config);
         if let Some(cluster) = &self.cluster {
             config = config.cluster(cluster);
@@ -110,11 +110,20 @@ impl Options {
         }
     }
 
+    /// The list of endpoints may end in settings, as in `HOST:PORT?ca=FILE`.
+    fn settings(&self) -> &str {
+        self.endpoints.split_once('?').map_or("", |(_, settings)| settings)
+    }
+
+    /// Returns the label in the address, or else the default one.
+    pub(super) fn label(&self) -> String {
+        let given = self.settings().rsplit('&').find_map(|setting| setting.strip_prefix("label="));
+        given.map_or_else(label, str::to_owned)
+    }
+
     /// The same options for one node alone.
     pub(super) fn for_node(&self, addr: &str) -> Self {
-        // The list of endpoints may end in settings, as in `HOST:PORT?ca=FILE`.
-        let settings = self.endpoints.split_once('?').map_or("", |(_, settings)| settings);
-        Self { endpoints: format!("{addr}?{settings}"), ..self.clone() }
+        Self { endpoints: format!("{addr}?{}", self.settings()), ..self.clone() }
     }
 
     pub(super) fn timeout(&self) -> Duration {

@@ -144,7 +144,8 @@ impl Request<'_> {
             } else if asked.is_some() {
                 (
                     ErrorCode::TIMED_OUT,
-                    "the key was not released in time, and the request still stands",
+                    "the key was not released in time. A holder must listen, as with --release-on-request, \
+                     and the request still stands",
                 )
             } else {
                 (ErrorCode::TIMED_OUT, "the successor did not get the key in time")

@@ -238,10 +238,12 @@ async fn name_holder(
     if !matches!(error.code(), ErrorCode::HELD | ErrorCode::TIMED_OUT) {
         return error;
     }
+    let keys: Vec<&String> = keys.collect();
+    let may_hold_some = keys.len() > 1;
     let read = async {
         for key in keys {
             let mut holders = client.get(key.clone()).await.ok()?.info.holders;
-            holders.retain(|holder| holder.label != own);
+            holders.retain(|holder| !(may_hold_some && holder.label == own));
             if let Some(held_by) = HeldBy::of(&holders) {
                 return Some((key, held_by));
             }

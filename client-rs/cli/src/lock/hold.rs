@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold::error::ErrorCode;
+use leasehold::keys::Holder;
 use leasehold::lock::{HoldMonitor, LockAllRequest, MultiGuard, QueuePositions, ReleaseRequests};
 use leasehold::{Client, Error, ErrorKind, Guard, Session};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::super::beside;
 use super::super::connect::connect_within;
 use super::super::exit::CliError;
+use super::super::times::wall_ms;
 use super::super::waiting::POSITION_EVERY;
 use super::keeper::say;
 use super::{Grant, Order, OrderMode, Word};
@@ -146,6 +148,22 @@ pub(super) async fn acquire(
             order.wait_ms = Some((left.as_millis() as u64).max(1));
         }
     }
+}
+
+/// Returns whether a refusal may count as the usual conflict. With a minimum hold, that takes a hold younger
+/// than it. An older one belongs to an earlier run of the job, which may hang.
+pub(super) async fn is_done_elsewhere(client: &Client, order: &Order, refusal: &Error) -> bool {
+    let Some(min_hold) = order.min_hold else { return true };
+    if !matches!(refusal.code(), ErrorCode::HELD | ErrorCode::TIMED_OUT) {
+        return false;
+    }
+    let (Ok(key), Ok(now_ms)) = (client.get(order.key.clone()).await, wall_ms()) else {
+        return false;
+    };
+    // After a wait, the holder may also be the one that was there at its start.
+    let oldest = (min_hold + OVERTIME).saturating_add(order.wait().unwrap_or_default());
+    let age = |holder: &Holder| Duration::from_millis(now_ms.saturating_sub(holder.since_ms));
+    key.info.holders.iter().all(|holder| age(holder) <= oldest)
 }
 
 fn no_answer() -> Error {

@@ -15,7 +15,7 @@ use super::super::waiting::{quarantine, withdraw};
 use super::super::{beside, farewell};
 use super::clock::Moment;
 use super::exec::{Environment, environment};
-use super::hold::{acquire, connect};
+use super::hold::{acquire, connect, is_done_elsewhere};
 use super::link::{self, Deadline, Input, Outbox, send};
 use super::supervisor::{LOOK, sleep};
 use super::watch::{Progress, Watch};
@@ -74,6 +74,9 @@ async fn hold(
     let (session, hold, grant) = match acquired {
         Some(Ok(acquired)) => acquired,
         Some(Err(error)) => {
+            if !is_done_elsewhere(&client, &order, &error).await {
+                send(&Word::NotDoneElsewhere);
+            }
             let error = withdraw(client, order.keys(), &order.label, error).await;
             return give_up(&error.into()).await;
         }

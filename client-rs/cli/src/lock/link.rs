@@ -201,6 +201,7 @@ pub(super) fn send(word: &Word) {
             | Word::Lead { .. }
             | Word::Lost { .. }
             | Word::Failed { .. }
+            | Word::NotDoneElsewhere
             | Word::Ending { .. }
             | Word::Exited { .. }
             | Word::GroupInterrupted

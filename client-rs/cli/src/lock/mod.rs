@@ -54,7 +54,7 @@ pub(super) use self::runner::run_partition;
 pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
 pub(super) use self::witness::Witness;
 use super::exit::{CliError, LOST, NOT_ACQUIRED};
-use super::options::{Options, label, time, ttl};
+use super::options::{Options, time, ttl};
 use super::request_events::RequestEvents;
 use super::waiting::{Place, Waiting};
 
@@ -119,7 +119,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "also")]
     min_hold: Option<Duration>,
     /// Exit with this code if another client holds the lock, or the wait for it times out. With 0 and
-    /// --quiet, print nothing then
+    /// --quiet, print nothing then. With --min-hold, a hold that is older than that still gives 120
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = NOT_ACQUIRED)]
     conflict_exit_code: u8,
     /// Deprecated: write a line to standard error for each position in the queue
@@ -173,8 +173,8 @@ fn limit(text: &str) -> Result<Duration, String> {
 }
 
 impl Term {
-    pub(super) fn label(&self) -> String {
-        self.label.clone().unwrap_or_else(label)
+    pub(super) fn label(&self, options: &Options) -> String {
+        self.label.clone().unwrap_or_else(|| options.label())
     }
 
     pub(super) const fn ttl(&self) -> Duration {
@@ -286,11 +286,15 @@ enum Word {
     Lost { cause: String },
     /// The lock was not acquired: the error as JSON, and the exit code.
     Failed { error: Value, exit: u8 },
+    /// Comes before `Failed` if the key is not just taken by this run of the job on another machine.
+    NotDoneElsewhere,
     /// Another client requests the release of the lock.
     ReleaseRequested { who: String, why: String, within_ms: u64 },
     /// The tree is being ended, because the lock ends.
     Ending { ending: Ending },
-    /// The command has ended while the lock was valid. What it has left behind is being ended.
+    /// The command has exited, but these processes that it has started still keep the lock.
+    Lingering { pids: Vec<i32> },
+    /// The work has ended while the lock was valid. What it has left behind is being ended.
     Exited { exit: u8 },
     /// The command was stopped by TSTP.
     Stopped,
@@ -415,7 +419,7 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
     let order = Order {
         // A lock needs no operator's rights.
         options: Options { secret_file: None, ..options.clone() },
-        label: job.term.label(),
+        label: job.term.label(options),
         key: job.key,
         also: job.also,
         each: job.each,

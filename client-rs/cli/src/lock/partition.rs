@@ -26,6 +26,7 @@ use super::super::tree::{Member, Tree};
 use super::clock::Moment;
 use super::keeper::parse;
 use super::link::{self, Input};
+use super::report::note_lingering;
 use super::runner::{Instruction, Start};
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, note_out_of_reach, out_of_reach, sleep};
 use super::{Interruption, Launch, RUNNER, Word};
@@ -94,7 +95,7 @@ impl Commands {
         let _ = output.write_all(line(&self.start(partition)).as_bytes()).await;
         let mut instructing = JoinSet::new();
         instructing.spawn(instruct(output, partition.monitor(), self.ttl / 16));
-        match self.follow(partition, words, turn).await {
+        match self.follow(partition, words, turn, json).await {
             Some(Word::Ended { exit, out_of_reach, interruption }) => {
                 note_out_of_reach(json, &out_of_reach);
                 Ok((exit, interruption))
@@ -139,6 +140,7 @@ impl Commands {
         partition: &Partition,
         mut words: Input,
         mut turn: Option<SemaphorePermit<'_>>,
+        json: bool,
     ) -> Option<Word> {
         let mut overdue = pin!(async {
             partition.stopping().await;
@@ -149,11 +151,11 @@ impl Commands {
             let left_to_runner = partition.remaining().checked_sub(kill_lead(self.lead) / 2)?;
             tokio::select! {
                 biased;
-                line = words.next_line() => {
-                    if let last @ (Word::Ended { .. } | Word::Failed { .. }) = parse(line)? {
-                        return Some(last);
-                    }
-                }
+                line = words.next_line() => match parse(line)? {
+                    last @ (Word::Ended { .. } | Word::Failed { .. }) => return Some(last),
+                    Word::Lingering { pids } => note_lingering(json, &pids),
+                    _ => {}
+                },
                 () = monitor.ended() => {}
                 () = &mut overdue => return None,
                 () = sleep(left_to_runner.min(RUNNER_PATIENCE)) => {}

@@ -1,6 +1,6 @@
 //! Messages of `lock` on standard error; standard output belongs to the command.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::super::exit::next_step;
 use super::super::hint;
@@ -17,4 +17,13 @@ pub(super) fn note_failure(json: bool, error: &Value) {
     if let (false, Some(step)) = (json, next_step(text("error"), text("message"))) {
         hint(step);
     }
+}
+
+/// Names the processes for which the lock is kept although the command has exited.
+pub(super) fn note_lingering(json: bool, pids: &[i32]) {
+    let list = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
+    let text = format!(
+        "the command has exited, and the lock is kept until the processes that it started end: {list}"
+    );
+    note(json, &json!({ "event": "lingering", "pids": pids }), &text);
 }

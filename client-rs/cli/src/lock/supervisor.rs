@@ -24,7 +24,7 @@ use super::super::tree::{Group, Member, Tree, awake};
 use super::super::tty::Foreground;
 use super::super::waiting::{REFRESH_EVERY, Waiting};
 use super::link::{self, Deadline, Input};
-use super::report::{note, note_failure};
+use super::report::{note, note_failure, note_lingering};
 use super::{Ending, Interruption, KEEPER, Launch, Order, Reply, Word};
 
 /// Longest time between two looks at the clock: a machine that slept past the end is noticed
@@ -180,13 +180,13 @@ pub(super) async fn run(
     command: &[OsString],
     mut grace: Duration,
     waiting: Waiting,
-    conflict_exit_code: u8,
+    mut conflict_exit_code: u8,
 ) -> Result<ExitCode, CliError> {
     let (json, is_quiet) = (order.options.json, waiting.is_quiet());
     let mut signals = Signals::of(&PASSED_ON)?;
     let mut keeper =
         Keeper::start(order, &Launch { command: command.to_vec(), grace, lead: grace }).await?;
-    let word = tokio::select! {
+    let mut word = tokio::select! {
         biased;
         // Not granted yet. Leave the queue before ending.
         signal = next_ending(&mut signals) => {
@@ -195,6 +195,9 @@ pub(super) async fn run(
         }
         word = first_word(&mut keeper, waiting, &mut grace) => word,
     };
+    if word == Some(Word::NotDoneElsewhere) {
+        (conflict_exit_code, word) = (crate::exit::NOT_ACQUIRED, keeper.word().await);
+    }
     match word {
         Some(Word::Held) => {}
         Some(Word::Failed { error, exit }) => {
@@ -226,8 +229,16 @@ pub(super) async fn run(
     let _foreground = Foreground::remember();
     keeper.say(Reply::Start);
     let events = order.release_on_request.unwrap_or(RequestEvents::Current);
-    let mut running =
-        Running { keeper, grace, json, events, ending: Ending::No, exit: None, lost_ns: None };
+    let mut running = Running {
+        keeper,
+        grace,
+        json,
+        is_quiet,
+        events,
+        ending: Ending::No,
+        exit: None,
+        lost_ns: None,
+    };
     let code = running.follow(&mut signals).await;
     running.keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
     Ok(ExitCode::from(code))
@@ -279,6 +290,7 @@ struct Running {
     keeper: Keeper,
     grace: Duration,
     json: bool,
+    is_quiet: bool,
     events: RequestEvents,
     ending: Ending,
     /// The command's code, if it has ended in time.
@@ -392,6 +404,7 @@ impl Running {
                 let text = format!("{who} requests the release within {within}: {why}");
                 note(self.json, &object, &format!("{text}; the command gets TERM"));
             }
+            Word::Lingering { pids } if !self.is_quiet => note_lingering(self.json, &pids),
             Word::Ending { ending } => self.note_ending(ending),
             Word::Exited { exit } => self.exit = Some(exit).filter(|_| self.ending == Ending::No),
             Word::Stopped => self.keeper.say(Reply::Continue),

@@ -6,7 +6,8 @@
 //! | the validity is about to end | TERM for the whole tree |
 //! | a partition moves | TERM for the whole tree, and KILL after the grace |
 //! | the validity ends, or the supervisor dies | KILL for the whole tree |
-//! | the command ends | TERM for the rest, and KILL after the grace |
+//! | the command exits by itself | the work goes on until the rest has ended, daemons aside |
+//! | the command ends in another way | TERM for the rest, and KILL after the grace |
 //!
 //! Daemons are spared only if the command exits by itself, and nobody has asked it to stop. Except for
 //! signals that are passed on, no process gets TERM twice.
@@ -41,6 +42,9 @@ const SAME_SENDER: Duration = Duration::from_secs(5);
 /// Time between two looks at processes that may take their time to end.
 const LOOK_AT_REST: Duration = Duration::from_millis(10);
 
+/// The user is told if what the command has started takes this much longer than the command.
+const LINGERING_AFTER: Duration = Duration::from_secs(2);
+
 /// A part of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
@@ -57,7 +61,11 @@ enum Part {
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     Running,
-    /// The command has ended; signals may still be on their way.
+    /// The command has exited by itself, but not all that it has started. The user is told at this time.
+    Lingering {
+        tell_ns: Option<u64>,
+    },
+    /// The work has ended; signals may still be on their way.
     Settling {
         until_ns: u64,
     },
@@ -90,10 +98,12 @@ pub(super) struct Watch {
     /// The end of the grace, once it has begun.
     kill_ns: Option<u64>,
     had_to_kill: bool,
+    has_lingered: bool,
+    /// The first signal that asked the work to stop.
+    stop_signal: Option<Signal>,
     spares_daemons: bool,
     phase: Phase,
     ending: Ending,
-    was_asked_to_stop: bool,
     had_term: Vec<Part>,
     witness: Option<Witness>,
     /// Signals that the caller's process group got, and that are not yet dealt with.
@@ -140,10 +150,11 @@ impl Watch {
             is_stopping: false,
             kill_ns: None,
             had_to_kill: false,
+            has_lingered: false,
+            stop_signal: None,
             spares_daemons: true,
             phase: Phase::Running,
             ending: Ending::No,
-            was_asked_to_stop: false,
             had_term: Vec::new(),
             witness,
             witnessed: Vec::new(),
@@ -174,7 +185,7 @@ impl Watch {
 
     /// The supervisor got a signal.
     pub(super) fn report(&mut self, signal: Signal, was_typed: bool) {
-        self.was_asked_to_stop |= ENDING.contains(&signal);
+        self.stop_signal = self.stop_signal.or(ENDING.contains(&signal).then_some(signal));
         // The sweep has dealt with all that arrived before it, and the rest is being ended anyway.
         if matches!(self.phase, Phase::Sweeping) {
             return;
@@ -189,7 +200,7 @@ impl Watch {
 
     /// Another client has requested the release.
     pub(super) fn ask_to_stop(&mut self) {
-        self.was_asked_to_stop = true;
+        self.stop_signal.get_or_insert(Signal::TERM);
         self.signal(Signal::TERM, &[Part::Session, Part::Command], &self.had_term.clone());
     }
 
@@ -224,12 +235,14 @@ impl Watch {
     pub(super) async fn look(&mut self, until_ns: u64) -> Progress {
         let (left, lead) = (left_until(until_ns), kill_lead(self.lead));
         // Before reaping: a command that is found dead now may have run until now.
-        if self.status.is_none() && left <= lead {
+        let is_working = matches!(self.phase, Phase::Running | Phase::Lingering { .. });
+        if is_working && left <= lead {
             self.end(Ending::Forced);
-        } else if self.status.is_none() && left <= self.lead && self.kill_ns.is_none() {
+        } else if is_working && left <= self.lead && self.kill_ns.is_none() {
             self.end(Ending::Asked);
         }
         self.reap();
+        self.follow_rest();
         let grace_left = self.kill_ns.map_or(Duration::MAX, left_until);
         if left <= lead || self.ending == Ending::Forced || grace_left.is_zero() {
             return self.kill();
@@ -243,6 +256,8 @@ impl Watch {
         }
         let pause = match self.phase {
             Phase::Running => self.reported.first().map_or(left, |(_, due_ns)| left_until(*due_ns)),
+            // A process that becomes a daemon causes no event.
+            Phase::Lingering { .. } => LOOK,
             Phase::Settling { until_ns } if now_ns() < until_ns && !self.rest(true).is_empty() => {
                 LOOK_AT_REST
             }
@@ -250,12 +265,11 @@ impl Watch {
                 self.sweep(patience).await;
                 Duration::ZERO
             }
-            Phase::Sweeping if self.rest(self.ends_daemons()).is_empty() => {
+            Phase::Sweeping if !self.ends_daemons() || self.rest(true).is_empty() => {
                 return self.ended(&[]);
             }
             // The last process of the whole tree is a child, whose end is an event.
-            Phase::Sweeping if self.ends_daemons() => left,
-            Phase::Sweeping => LOOK_AT_REST,
+            Phase::Sweeping => left,
         };
         Progress::Again(pause.min(grace_left).min(left_until(calm_ns)))
     }
@@ -285,12 +299,48 @@ impl Watch {
             if self.is_stopped {
                 send(&Word::Stopped);
             } else if has_ended {
-                if self.ending == Ending::No {
-                    send(&Word::Exited { exit: code(status) });
-                }
                 self.status = Some(status);
-                self.phase = Phase::Settling { until_ns: after(SETTLE) };
             }
+        }
+    }
+
+    /// Moves on from the phases in which the work runs, once it has ended or must end.
+    fn follow_rest(&mut self) {
+        let tell_ns = match self.phase {
+            Phase::Running if self.status.is_some() => Some(after(LINGERING_AFTER)),
+            Phase::Lingering { tell_ns } => tell_ns,
+            _ => return,
+        };
+        let rest = if self.may_finish() { self.rest(false) } else { Vec::new() };
+        if rest.is_empty() {
+            if self.ending == Ending::No {
+                send(&Word::Exited { exit: self.exit_code() });
+            }
+            self.phase = Phase::Settling { until_ns: after(SETTLE) };
+            return;
+        }
+        let is_due = tell_ns.is_some_and(|tell_ns| tell_ns <= now_ns());
+        if is_due {
+            send(&Word::Lingering { pids: rest.iter().map(|it| it.pid.as_raw_pid()).collect() });
+        }
+        self.has_lingered = true;
+        self.phase = Phase::Lingering { tell_ns: tell_ns.filter(|_| !is_due) };
+    }
+
+    /// Whether the command has exited by itself, and nothing asks the rest to stop.
+    fn may_finish(&self) -> bool {
+        let has_exited = self.status.is_some_and(WaitStatus::exited);
+        has_exited && self.stop_signal.is_none() && self.ending == Ending::No
+    }
+
+    /// Returns the command's code. That is not 0 if a signal has cut short what it left behind.
+    fn exit_code(&self) -> u8 {
+        let stop = self.stop_signal.filter(|_| self.has_lingered);
+        let cut_short_by =
+            if self.had_to_kill && self.kill_ns.is_some() { Some(Signal::KILL) } else { stop };
+        match (self.status.map_or(FAILED, code), cut_short_by) {
+            (0, Some(signal)) => 128 + signal.as_raw() as u8,
+            (code, _) => code,
         }
     }
 
@@ -303,7 +353,7 @@ impl Watch {
         send(&Word::Ending { ending });
         if ending == Ending::Asked {
             self.signal(Signal::TERM, &[Part::All], &self.had_term.clone());
-        } else {
+        } else if self.status.is_none() {
             // The quickest way to most processes. As the command is not reaped, the id is its own.
             let _ = kill_process_group(self.command, Signal::KILL);
         }
@@ -397,7 +447,7 @@ impl Watch {
         })
     }
 
-    /// Sends TERM to what the command has left behind.
+    /// Sends TERM to what the work has left behind.
     async fn sweep(&mut self, patience: Duration) {
         // The command may have ended by a signal that the supervisor has yet to report.
         self.ask_witness(patience).await;
@@ -405,20 +455,20 @@ impl Watch {
         for signal in ENDING {
             let is_reported = self.reported.iter().any(|(other, _)| *other == signal);
             if is_reported || self.witnessed.contains(&signal) {
-                self.was_asked_to_stop = true;
+                self.stop_signal.get_or_insert(signal);
                 self.deliver(signal);
             }
         }
         self.reported.clear();
-        let wanted = if self.ends_daemons() { Part::All } else { Part::Session };
-        self.signal(Signal::TERM, &[wanted], &self.had_term.clone());
+        if self.ends_daemons() {
+            self.signal(Signal::TERM, &[Part::All], &self.had_term.clone());
+        }
         self.kill_ns.get_or_insert(after(self.grace));
         self.phase = Phase::Sweeping;
     }
 
     fn ends_daemons(&self) -> bool {
-        let has_exited = self.status.is_some_and(WaitStatus::exited);
-        !self.spares_daemons || !has_exited || self.was_asked_to_stop || self.ending != Ending::No
+        !self.spares_daemons || !self.may_finish()
     }
 
     fn rest(&self, with_daemons: bool) -> Vec<Member> {
@@ -448,7 +498,7 @@ impl Watch {
     }
 
     fn ended(&self, rest: &[Member]) -> Progress {
-        let exit = if self.ending == Ending::No { self.status.map_or(FAILED, code) } else { LOST };
+        let exit = if self.ending == Ending::No { self.exit_code() } else { LOST };
         Progress::Ended(Word::Ended {
             exit,
             out_of_reach: out_of_reach(rest),
@@ -466,7 +516,7 @@ impl Watch {
         }
         let signal = self.status?.terminating_signal()?;
         let is_stop_signal = ENDING.iter().any(|ending| ending.as_raw() == signal);
-        (!(is_stop_signal && self.was_asked_to_stop)).then_some(Interruption::Signal(signal))
+        (!(is_stop_signal && self.stop_signal.is_some())).then_some(Interruption::Signal(signal))
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) async fn write(
 }
 
 /// Returns whether the input was closed by its writers, however much of it is unread.
-fn is_input_complete() -> bool {
+pub(super) fn is_input_complete() -> bool {
     let input = std::io::stdin();
     // Hang-ups and errors are reported without being asked for.
     let mut closed = [PollFd::new(&input, PollFlags::RDHUP)];
@@ -84,9 +84,15 @@ pub(super) enum Line {
 pub(super) struct LineReader {
     partial: Vec<u8>,
     skipping: bool,
+    has_ended: bool,
 }
 
 impl LineReader {
+    /// Whether `next` has returned the end.
+    pub(super) const fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
     pub(super) async fn next(&mut self, input: &mut BufReader<Stdin>) -> std::io::Result<Line> {
         loop {
             let room = LINE_LEN_MAX + 1 - self.partial.len() as u64;
@@ -100,6 +106,7 @@ impl LineReader {
                 return Ok(Line::Text(std::mem::take(&mut self.partial)));
             }
             if read == 0 {
+                self.has_ended = true;
                 return Ok(Line::End);
             }
             if self.partial.len() as u64 > LINE_LEN_MAX {

@@ -4,8 +4,8 @@
 //! The pipe's requests, replies, news and limits are described in `docs/reference/pipe.md`. Each
 //! request has an `id` and gets one reply with that `id` as soon as the result is known; a waiting
 //! acquire delays no other reply. A line without an `id` is news. At the end of input, waiting
-//! acquires are cancelled, all other requests are answered, and all holds are released. The exit
-//! code is then 0.
+//! acquires are cancelled, all other requests are answered, and all holds are abandoned. The exit
+//! code is then 0. No other end frees a lock, because the caller may still be working.
 //!
 //! Invariants: an operation's fields are read strictly; a hold's loss is told once; what is open or
 //! kept is bounded, and what goes beyond is answered and changes nothing.

@@ -4,6 +4,7 @@ mod acquire;
 mod holds;
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::io::{BufReader, Stdin};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
 
 use self::acquire::{Granted, GrantedAll};
 use super::super::exit::{CliError, error_json};
@@ -23,9 +25,9 @@ use super::super::options::Options;
 use super::super::request_events::RequestEvents;
 use super::super::signals::Signals;
 use super::super::watch::place;
-use super::super::{FAREWELL, beside, farewell, json};
+use super::super::{FAREWELL, beside, farewell, hint, json};
 use super::ask::answer;
-use super::lines::{LINE_LEN_MAX, Line, LineReader, is_blank, write};
+use super::lines::{LINE_LEN_MAX, Line, LineReader, is_blank, is_input_complete, write};
 use super::members::tell_members;
 use super::news::tell_leaders;
 use super::request::{Misread, Op, ReleaseAll, Watch, parse};
@@ -62,6 +64,11 @@ enum Kind {
     AcquireEach,
     /// It tells until it is cancelled.
     Watch,
+}
+
+struct Input {
+    stdin: BufReader<Stdin>,
+    lines: LineReader,
 }
 
 /// A request without a reply.
@@ -125,32 +132,43 @@ pub(super) async fn run(
         out,
     };
     pipe.say(ready).await;
-    let mut input = BufReader::new(tokio::io::stdin());
+    let mut input =
+        Input { stdin: BufReader::new(tokio::io::stdin()), lines: LineReader::default() };
+    // A caller that does not read its replies must not keep its locks by that. It still gets all
+    // replies if it reads again.
+    let release = async {
+        abandoned.notified().await;
+        let _ = timeout(FAREWELL, client.abandon("the end of the pipe's input")).await;
+    };
     let work = async {
         let served = pipe.serve(&mut input).await;
         let late = async {
             tokio::time::sleep(patience + FAREWELL).await;
             abandoned.notify_one();
         };
-        beside(pipe.answer_open(patience), late).await;
+        if input.lines.has_ended() {
+            beside(pipe.answer_open(patience), late).await;
+        }
         served
     };
-    // A caller that does not read its replies must not keep its locks by that. It still gets all
-    // replies if it reads again.
-    let release = async {
-        abandoned.notified().await;
+    let (served, signal) = tokio::select! {
+        served = beside(work, release) => (served, None),
+        signal = signals.next() => (Ok(()), Some(signal)),
+    };
+    if !pipe.outwait_caller(&mut input, ttl, signals).await {
+        hint("leasehold: the pipe's input is still open, so its locks are left to expire");
+        // Dropping the guards would release them.
+        std::mem::forget(pipe);
+        return served.map(|()| signal);
+    }
+    let client = pipe.end_tasks().await;
+    if signal.is_some() {
         farewell(client).await;
-    };
-    let served = tokio::select! {
-        served = beside(work, release) => served,
-        signal = signals.next() => {
-            farewell(pipe.end_tasks().await).await;
-            // A caller that does not read its replies must not delay the end.
-            let _ = tokio::time::timeout(FAREWELL, writer).await;
-            return Ok(Some(signal));
-        }
-    };
-    let closed = pipe.end_tasks().await.close().await;
+        // A caller that does not read its replies must not delay the end.
+        let _ = timeout(FAREWELL, writer).await;
+        return Ok(signal);
+    }
+    let closed = client.close().await;
     let written = tokio::select! {
         written = writer => written.unwrap_or_else(|error| Err(CliError::Io(error.into()))),
         // Everything is given back, and the caller may never read the rest.
@@ -165,27 +183,70 @@ impl Pipe {
         let _ = self.out.send(line).await;
     }
 
-    async fn serve(&mut self, input: &mut BufReader<Stdin>) -> Result<(), CliError> {
-        let mut reader = LineReader::default();
-        loop {
-            tokio::select! {
-                line = reader.next(input) => match line.map_err(CliError::Io)? {
-                    Line::Text(line) if is_blank(&line) => {}
-                    Line::Text(line) => self.take(parse(&line)).await,
-                    Line::TooLong => {
-                        let why = format!("a line has at most {LINE_LEN_MAX} bytes");
-                        self.take(Err(Misread { id: Value::Null, why })).await;
-                    }
-                    Line::End => return Ok(()),
-                },
-                Some(done) = self.tasks.join_next() => {
-                    if let Ok((id, number, done)) = done {
-                        self.finish(&id, number, done).await;
-                    }
-                }
-                () = self.out.closed() => return Ok(()),
-            }
+    /// Returns at the end of the input or of the output.
+    async fn serve(&mut self, input: &mut Input) -> Result<(), CliError> {
+        while !input.lines.has_ended() && !self.out.is_closed() {
+            let out = self.out.clone();
+            self.step(input, out.closed()).await?;
         }
+        Ok(())
+    }
+
+    /// Handles one line, or the end of one task, unless `stop` comes first.
+    async fn step(
+        &mut self,
+        input: &mut Input,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), CliError> {
+        tokio::select! {
+            line = input.lines.next(&mut input.stdin) => match line.map_err(CliError::Io)? {
+                Line::Text(line) if is_blank(&line) => {}
+                Line::Text(line) => self.take(parse(&line)).await,
+                Line::TooLong => {
+                    let why = format!("a line has at most {LINE_LEN_MAX} bytes");
+                    self.take(Err(Misread { id: Value::Null, why })).await;
+                }
+                Line::End => {}
+            },
+            Some(done) = self.tasks.join_next() => {
+                if let Ok((id, number, done)) = done {
+                    self.finish(&id, number, done).await;
+                }
+            }
+            () = stop => {}
+        }
+        Ok(())
+    }
+
+    /// Serves on while a caller may still be working, although the pipe must end: until it holds nothing or has
+    /// closed the input. Returns false if that takes a TTL, as when the caller waits for this process, or if a
+    /// signal comes.
+    async fn outwait_caller(
+        &mut self,
+        input: &mut Input,
+        ttl: Duration,
+        signals: &mut Signals,
+    ) -> bool {
+        if input.lines.has_ended() || is_input_complete() || !self.holds_any() {
+            return true;
+        }
+        let serving = async {
+            self.end_waits().await;
+            while !input.lines.has_ended() && self.holds_any() {
+                self.step(input, pending()).await.ok()?;
+            }
+            self.answer_open(FAREWELL).await;
+            Some(())
+        };
+        tokio::select! {
+            served = timeout(ttl, serving) => served.is_ok_and(|served| served.is_some()),
+            _ = signals.next() => false,
+        }
+    }
+
+    fn holds_any(&self) -> bool {
+        self.holds.values().flatten().any(|guard| !guard.remaining().is_zero())
+            || self.groups.values().any(|guard| !guard.remaining().is_zero())
     }
 
     async fn take(&mut self, line: Result<(Value, Op), Misread>) {
@@ -366,11 +427,15 @@ impl Pipe {
         }
     }
 
-    /// Called at the end of input. Cancels waiting acquires and answers all other requests.
-    async fn answer_open(&mut self, patience: Duration) {
+    async fn end_waits(&mut self) {
         for name in self.open.keys().cloned().collect::<Vec<_>>() {
             self.end_wait(&name).await;
         }
+    }
+
+    /// Called at the end of input. Cancels waiting acquires and answers all other requests.
+    async fn answer_open(&mut self, patience: Duration) {
+        self.end_waits().await;
         let mut over = std::pin::pin!(tokio::time::sleep(patience));
         while !self.open.is_empty() {
             tokio::select! {
@@ -432,10 +497,13 @@ impl Pipe {
         self.reply(id, error_json(error)).await;
     }
 
-    /// Ends all tasks. The client is returned because it must still release what was held.
+    /// Ends all tasks, and abandons the holds: a caller that has crashed looks like one that has finished.
+    /// The client is returned because it must still wait for the cluster.
     async fn end_tasks(mut self) -> Client {
         self.observed.values().chain(self.followed.values()).for_each(AbortHandle::abort);
         self.tasks.shutdown().await;
+        self.holds.into_values().flatten().for_each(Guard::abandon);
+        self.groups.into_values().for_each(MultiGuard::abandon);
         self.client
     }
 }

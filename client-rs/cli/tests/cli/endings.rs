@@ -43,12 +43,13 @@ fn ends_with_delay(real: &Real, key: &str) -> bool {
 fn only_interrupted_work_is_followed_by_a_lock_delay() {
     let real = Real::start();
     let sleeps = "ANNOUNCE; exec sleep 100";
+    let leaves_one = "trap '' TERM; sleep 100 & ANNOUNCE";
     for (key, options, script, signal, is_delayed) in [
         ("fails", "--ttl 10m", "ANNOUNCE; exit 3", None, false),
         ("stopped", "--ttl 10m", sleeps, Some(Signal::TERM), false),
         ("crashes", "--ttl 10m", "ANNOUNCE; kill -KILL $$", None, true),
         ("orphaned", "--ttl 10m", sleeps, Some(Signal::KILL), true),
-        ("stubborn", "--grace 50ms", "trap '' TERM; sleep 100 & ANNOUNCE", None, true),
+        ("stubborn", "--grace 50ms", leaves_one, Some(Signal::TERM), true),
         ("several", "--each --also other", sleeps, Some(Signal::KILL), true),
     ] {
         let mut lock = start(&real, key, &format!("lock {key} --lock-delay 60s {options}"), script);

@@ -100,6 +100,22 @@ fn a_short_job_runs_once_and_does_not_wait() {
 
 #[test]
 #[ignore = "slow"]
+fn a_run_that_hangs_is_not_taken_for_the_job_being_done_elsewhere() {
+    let real = Real::start();
+    let job = ["lock", "k", "--try", "-E", "0", "--quiet", "--min-hold", "3s", "--label", "host-a"];
+    let mut hanging = real.command(&job);
+    hanging.args(["--", "sh", "-c", "echo $$ > p.tmp; mv p.tmp p; exec sleep 100"]);
+    let _hanging = Process::spawn(hanging).expect("it starts");
+    real.pids("p");
+    let again = || real.command(&job).args(["--", "false"]).output().expect("it runs");
+    let skipped = again();
+    assert_eq!((skipped.status.code(), text(&skipped.stderr).as_str()), (Some(0), ""));
+    eventually("the hold is too old", || again().status.code() == Some(120));
+    assert!(text(&again().stderr).contains("host-a"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_worker_whose_command_keeps_failing_is_named_and_makes_room_for_a_standby() {
     for (options, script) in [(&["--backoff"][..], "exit 1"), (&[], "kill -KILL $$")] {
         let real = Real::start();

@@ -176,6 +176,9 @@ fn whatever_is_interrupted_while_it_waits_has_left_nothing_when_it_ends() {
     pipe.send(json!({"id": 2, "op": "acquire", "key": "k"}));
     eventually("it waits", || server.waiters("k") == 1);
     pipe.signal(Signal::TERM);
+    eventually("it waits no more", || server.waiters("k") == 0);
+    assert_eq!(server.tokens("own").len(), 1, "the script may still be working");
+    pipe.send(json!({"id": 3, "op": "release", "key": "own"}));
     assert_eq!(pipe.exit_code(), Some(143), "it ends, though its input does not");
     assert_eq!((server.waiters("k"), server.tokens("own")), (0, vec![]));
     let each = ["lock", "a", "--also", "k", "--each", "--try", "--ttl", "600s", "--", "true"];
@@ -374,4 +377,15 @@ fn a_waiter_is_told_its_place_if_it_asks() {
     pipe.done(json!({"id": 3, "op": "acquire", "key": "k", "places": true}));
     assert!(pipe.kept.iter().all(|line| line["event"] != "place"), "{:?}", pipe.kept);
     pipe.end();
+}
+
+#[test]
+fn the_label_in_the_address_counts_unless_the_option_is_given() {
+    let real = real::Real::start();
+    let address = format!("{}?label=host-b", real.0.endpoint_list());
+    for (option, label) in [(&[][..], "host-b"), (&["--label", "host-c"], "host-c")] {
+        let mut lock = real.command(&["lock", "k", "--endpoints", &address]);
+        let output = lock.args(option).args(["--", "sh", "-c", "$LEASEHOLD get k --json"]).output();
+        assert_eq!(json(&output.expect("it runs"))["holders"][0]["label"], label);
+    }
 }

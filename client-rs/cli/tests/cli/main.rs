@@ -1,6 +1,7 @@
 //! The command line as a program: output, exit codes, and the processes of `lock`.
 #![cfg(unix)]
 
+mod backup;
 mod bench;
 mod clocks;
 mod cluster;

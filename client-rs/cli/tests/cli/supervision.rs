@@ -40,16 +40,20 @@ fn neither_a_command_nor_a_wait_is_lost_to_ctrl_z() {
 }
 
 #[test]
-fn what_the_command_leaves_behind_is_ended_before_the_lock_is_free() {
-    let server = TestServer::start();
-    let (_dir, script, file) = announcing("exit 0");
-    let output = program(&server)
-        .args(["lock", "k", "--", "sh", "-c", &script])
-        .stdout(Stdio::null())
-        .output()
-        .expect("it runs");
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert!(pids(&file).iter().all(|pid| !is_running(*pid)));
+fn the_lock_is_kept_until_what_the_command_has_started_is_done() {
+    let (server, dir) = (TestServer::start(), tempfile::tempdir().expect("a directory"));
+    // Bash does not wait for such a process.
+    let script = "echo whole | tee >(until [ -e go ]; do sleep 0.05; done; cat > copy) >/dev/null";
+    let mut command = program(&server);
+    command.args(["lock", "k", "--", "bash", "-c", script]).current_dir(&dir);
+    let mut lock = command.stderr(Stdio::piped()).spawn().expect("it runs");
+    let mut note = String::new();
+    BufReader::new(lock.stderr.take().expect("piped")).read_line(&mut note).expect("readable");
+    assert!(note.contains("the lock is kept until the processes that it started end"), "{note}");
+    assert_eq!(server.tokens("k").len(), 1);
+    std::fs::write(dir.path().join("go"), "").expect("writable");
+    assert_eq!(lock.wait().expect("it ends").code(), Some(0));
+    assert_eq!(std::fs::read(dir.path().join("copy")).expect("it exists"), b"whole\n");
     assert!(server.tokens("k").is_empty());
 }
 

@@ -208,10 +208,15 @@ fn the_commands_group_ends_when_both_processes_are_killed() {
 fn only_daemons_outlive_a_normal_exit() {
     let server = TestServer::start();
     let mut job = Job::start(program(&server).args(LONG).args(["--", &SPECIMEN]).args(IN_SESSION));
-    let standby = standby(&server, &workers(&job));
+    let started = workers(&job);
+    let standby = standby(&server, &started);
     job.let_exit();
+    eventually("the command has exited", || !is_running(started[0]));
+    assert_eq!(server.waiters("k"), 1, "its descendants keep the lock");
+    send(job.pid(), Signal::TERM);
     finds_none(standby);
-    job.ends_entirely_with(0);
+    // They ignore TERM, and work that is cut short is no success.
+    job.ends_entirely_with(128 + 9);
 
     let mut job = Job::start(program(&server).args(LONG).args(["--", &SPECIMEN, "daemon"]));
     let workers = workers(&job);
@@ -230,7 +235,8 @@ fn a_daemon_ends_if_the_command_obeys_a_stop_signal_with_exit_code_0() {
     let mut job =
         Job::start(program(&server).args(LONG).args(["--", "sh", "-c", script, &SPECIMEN]));
     send(job.pid(), Signal::TERM);
-    job.ends_entirely_with(0);
+    // It needs KILL.
+    job.ends_entirely_with(128 + 9);
 }
 
 #[test]

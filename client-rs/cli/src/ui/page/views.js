@@ -48,6 +48,12 @@ const mode = (claim) => (claim.permits ? count(claim.permits, "permit") : claim.
 /** @type {(hold: Hold) => Element} */
 const end = (hold) => badge(hold.lost ? "bad" : "plain", ending(hold));
 
+/**
+ * A worker of a group also holds two keys for bookkeeping.
+ * @type {(hold: Hold) => boolean}
+ */
+const isOfWork = (hold) => !/\/\{group\}\/(size|worker-[0-9a-f]{16})$/.test(hold.key);
+
 /** @param {Status} status */
 export function nodes(status) {
   const [tone, name] = HEALTH[status.health] ?? ["warn", status.health];
@@ -93,7 +99,7 @@ export function losses({ holds, more, losses_since_ms, now_ms }) {
     heading(h("h2", {}, "Recent losses")),
     note(more ? `The last ${holds.length} holds` : "Holds", " that expired, were abandoned or were forced to end",
       more ? "." : ` since ${since}.`),
-    table(["Key", "Holder", "End"], ["Ended (UTC)"], [...holds].reverse().map((hold) => (
+    table(["Key", "Holder", "End"], ["Ended (UTC)"], holds.filter(isOfWork).reverse().map((hold) => (
       [keyLink(hold.key), hold.label, end(hold), clock(hold.ended_ms, now_ms)]
     ))) || empty("No lock was lost. Select a key to see its timeline."),
   ];
