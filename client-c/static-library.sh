@@ -17,12 +17,9 @@ trap 'rm -rf "$work"' EXIT
     awk '$5 == "GLOBAL" && $7 != "UND" && $8 ~ /^leasehold_/ { print "--undefined=" $8 }' >"$work/roots"
 [ -s "$work/roots" ] || { echo "$0: $from defines no name leasehold_*" >&2; exit 1; }
 # Within one object, a name can be local. Groups are dissolved, or the linker could keep another library's copy.
-"${tools}ld" --relocatable --force-group-allocation "@$work/roots" -o "$work/leasehold.o" "$work/all.a"
-# AWS-LC gets no destructors (see no-destructors.ld), and finds no allocator of the program (see src/allocator.rs).
-for name in sdallocx OPENSSL_memory_alloc OPENSSL_memory_free OPENSSL_memory_get_size OPENSSL_memory_realloc; do
-    echo "$name leasehold_absent_${name##*_}"
-done >"$work/renames"
-"${tools}objcopy" --wildcard --keep-global-symbol='leasehold_*' --remove-section='.fini_array*' \
-    --redefine-syms="$work/renames" "$work/leasehold.o"
+# Only weak references lead to src/allocator.c, so one of its names is a root too.
+"${tools}ld" --relocatable --force-group-allocation "@$work/roots" --undefined=sdallocx -o "$work/leasehold.o" "$work/all.a"
+# AWS-LC gets no destructors: see no-destructors.ld.
+"${tools}objcopy" --wildcard --keep-global-symbol='leasehold_*' --remove-section='.fini_array*' "$work/leasehold.o"
 "${tools}ar" rcsD "$work/libleasehold.a" "$work/leasehold.o"
 install -m 644 "$work/libleasehold.a" "$to"

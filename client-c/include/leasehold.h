@@ -49,7 +49,8 @@
  * wait. With LEASEHOLD_FOREVER a call still gives up when the cluster has not answered for 10
  * seconds, with LEASEHOLD_UNREACHABLE or LEASEHOLD_DEADLINE: call again to go on. `wait_ms` limits
  * only the time in the queue, so in an outage leasehold_acquire takes up to 10 seconds longer, also
- * with 0. Where that is too long, use leasehold_begin and leasehold_await. Signals do not interrupt
+ * with 0. Where that is too long, use leasehold_begin and leasehold_await. A grant that comes after
+ * `wait_ms` is given back; only that of a free key may be up to a second late. Signals do not interrupt
  * a call.
  *
  * WAITING. Most programs should set `patient` to 1 in the options of a request. It then outlasts
@@ -208,12 +209,20 @@ void leasehold_place_thread(leasehold_client client);
 /* Gives back every lock of the client, ends its waits, watches and sessions, and waits until the
  * cluster has confirmed that, but no longer than `timeout_ms`. Calls of other threads that wait
  * for something of this client return LEASEHOLD_BAD_HANDLE or LEASEHOLD_CANCELLED. All handles of
- * the client are invalid afterwards, whatever is returned.
+ * the client are invalid afterwards, whatever is returned, except those of locks in use.
+ *
+ * A lock is IN USE if another thread that still runs has acquired it, dispatched one of its events, or
+ * checked or watched it. It counts as lost, with LEASEHOLD_SESSION_CLOSED, and is renewed no more. But it passes
+ * on only when it is released or its TTL is over, and its lock-delay follows. This call does not wait for that.
  *
  * Close clients before the program ends: otherwise their locks stay taken until the lease has run
  * out. LEASEHOLD_DEADLINE means that the same may happen now. With a `timeout_ms` of 0 this returns
  * 0 before anything was sent: if the program ends right after that, the same happens. */
 int leasehold_close(leasehold_client client, int64_t timeout_ms, leasehold_error *error);
+
+/* Makes a granted lock count as in use until it is released, even for a close by its only thread. For
+ * work that no thread stands for, such as a coroutine or a child process. Does not block. */
+void leasehold_outlast_close(leasehold_lock lock);
 
 /* Makes a session. `ttl_ms` is how long its locks stay taken after its last renewal, 1,000 to
  * 600,000. The shorter it is, the faster the next in line takes over from a process that died, and
@@ -239,7 +248,8 @@ int leasehold_pool_open(leasehold_client client, int64_t ttl_ms, leasehold_sessi
  * with the code LEASEHOLD_SESSION_CLOSED when this call begins; they still have to be released. A
  * leasehold_release that waits for its confirmation gets it no later than this call. After a success the
  * program may exit: the cluster has also confirmed what was released or abandoned before. A lock that
- * was lost, or whose TTL has passed, expires by itself instead. */
+ * was lost, or whose TTL has passed, expires by itself instead. One that is in use stays until it is
+ * released or expires, as in leasehold_close. */
 int leasehold_session_close(leasehold_session session, int64_t timeout_ms, leasehold_error *error);
 
 /* ---- Locks and elections -------------------------------------------------------------------- */

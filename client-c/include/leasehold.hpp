@@ -14,6 +14,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <exception>
 #include <optional>
 #include <stdexcept>
 #include <string>
@@ -85,10 +86,20 @@ private:
 
 } // namespace detail
 
-// A lock, or a partition: Lock(leasehold_lock{event->source}). Its destructor does not wait.
+// A lock, or a partition: Lock(leasehold_lock{event->source}). Its destructor does not wait. If an
+// exception destroys it, the work was interrupted, so the lock-delay follows.
 class [[nodiscard]] Lock : public detail::Owner<leasehold_lock, leasehold_release, 0> {
 public:
     using Owner::Owner;
+    Lock() noexcept = default;
+    Lock(Lock &&other) noexcept : Owner(std::move(other)) {}
+    Lock &operator=(Lock &&other) noexcept {
+        Owner::operator=(std::move(other));
+        return *this;
+    }
+    ~Lock() {
+        if (handle().id != 0 && std::uncaught_exceptions() > exceptions_) leasehold_abandon(detach(), nullptr);
+    }
 
     uint64_t token() const noexcept { return leasehold_token(handle()); }
     uint64_t floor() const noexcept { return leasehold_floor(handle()); }
@@ -114,9 +125,13 @@ public:
     void release(Limit timeout = {}) { call(leasehold_release, detach(), detail::ms(timeout)); }
     // Gives the lock up after interrupted work, so that its lock-delay follows.
     void abandon() { call(leasehold_abandon, detach()); }
+
+private:
+    // A lock may also be taken by a destructor while another exception unwinds.
+    int exceptions_ = std::uncaught_exceptions();
 };
 
-// Its destructor ends the session's locks, and does not wait.
+// Its destructor ends the session's locks as leasehold_session_close does, and does not wait.
 class [[nodiscard]] Session : public detail::Owner<leasehold_session, leasehold_session_close, 0> {
 public:
     using Owner::Owner;

@@ -144,7 +144,10 @@ extern "C" fn leasehold_progress(lock: Handle<Lock>) {
 
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_token(lock: Handle<Lock>) -> u64 {
-    read(lock, |_, hold| hold.monitor.token().0)
+    read(lock, |_, hold| {
+        hold.monitor.note_user();
+        hold.monitor.token().0
+    })
 }
 
 #[unsafe(no_mangle)]

@@ -13,19 +13,15 @@ use leasehold::blocking::Worker;
 use leasehold::error::ErrorCode;
 
 use crate::border::{self, ErrorReport, Out, Texts};
+use crate::close::Outlasting;
 use crate::error::{self, Failure};
 use crate::expiry::{self, Expiry};
 use crate::handle::{self, Handle, Kind, Object};
-use crate::hold::Owned;
 use crate::keep_alive::KeepAlive;
 use crate::options::{self, Limit};
 use crate::queue::Events;
 use crate::task::Tasks;
 use crate::{fork, panic};
-
-/// How long the thread goes on to give back what was not confirmed before `leasehold_close`
-/// returned.
-const LINGER: Duration = Duration::from_secs(1);
 
 /// More than there are settings.
 const SETTINGS_MAX: usize = 64;
@@ -39,7 +35,9 @@ pub(crate) struct Client {
     pub(crate) events: Events,
     pub(crate) expiry: Arc<Expiry>,
     pub(crate) keep_alive: Arc<KeepAlive>,
-    closed: AtomicBool,
+    pub(crate) closed: AtomicBool,
+    /// See `close`.
+    pub(crate) outlasting: Outlasting,
     /// What a panic of this library said.
     fault: OnceLock<String>,
 }
@@ -273,8 +271,8 @@ fn open(
         let (api, worker) = connect(config, limit)?;
         let client = handle::insert(|id| {
             let (closed, fault) = (AtomicBool::new(false), OnceLock::new());
-            let (tasks, expiry, keep_alive) = Default::default();
-            Client { id, api, worker, tasks, events, expiry, keep_alive, closed, fault }
+            let (tasks, expiry, keep_alive, outlasting) = Default::default();
+            Client { id, api, worker, tasks, events, expiry, keep_alive, closed, outlasting, fault }
         })?;
         let (id, sentinel) = (client.id, Sentinel(Arc::downgrade(&client)));
         let tasks = Arc::clone(&client.tasks);
@@ -288,49 +286,6 @@ fn open(
         opened.write(Handle::of(id));
         Ok(())
     })
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn leasehold_close(
-    client: Handle<Client>,
-    timeout_ms: i64,
-    error: *mut ErrorReport,
-) -> c_int {
-    border::call(error, || {
-        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
-        let client = handle::remove(client)?;
-        client.closed.store(true, Ordering::SeqCst);
-        client.keep_alive.end();
-        let objects = handle::remove_all_of(&client);
-        // Released all at once by `close`, not one by one.
-        let holds: Vec<_> = objects.iter().filter_map(abandon).collect();
-        client.events.clear();
-        if client.is_broken() {
-            // What the panic left behind is not to be trusted, not even for being dropped.
-            mem::forget((objects, holds));
-            return client.check();
-        }
-        let confirmed = client.wait(limit, client.api.clone().close());
-        drop((objects, holds));
-        let all_sent = confirmed.is_ok() && !limit.is_zero();
-        client.worker.stop(if all_sent { Duration::ZERO } else { LINGER });
-        if all_sent {
-            client.worker.join();
-        }
-        confirmed
-    })
-}
-
-/// Ends an object of a client that is being closed, and wakes the threads that wait for it. Returns
-/// what it held.
-fn abandon(object: &Object) -> Option<Owned> {
-    match object {
-        Object::Lock(lock) => return lock.abandon(),
-        Object::Watch(watch) => watch.stop(),
-        Object::Group(group) => group.leave(),
-        Object::Client(_) | Object::Session(_) => {}
-    }
-    None
 }
 
 fn break_off(object: &Object) {

@@ -235,21 +235,21 @@ fn clear(id: u64) -> bool {
 
 /// Everything that belongs to a client.
 pub(crate) fn all_of(client: &Client) -> Vec<Object> {
-    objects_of(client, |_| true)
+    objects_of(client, |_, _| true)
 }
 
-/// Takes everything out of the table that belongs to a client.
-pub(crate) fn remove_all_of(client: &Client) -> Vec<Object> {
-    objects_of(client, clear)
+/// Takes the chosen objects of a client out of the table.
+pub(crate) fn remove_all_of(client: &Client, is_chosen: impl Fn(&Object) -> bool) -> Vec<Object> {
+    objects_of(client, |id, object| is_chosen(object) && clear(id))
 }
 
-/// Returns the objects of a client whose ids `take` accepts. Finds all that were inserted before.
-fn objects_of(client: &Client, take: impl Fn(u64) -> bool) -> Vec<Object> {
+/// Returns the objects of a client that `take` accepts. Finds all that were inserted before.
+fn objects_of(client: &Client, take: impl Fn(u64, &Object) -> bool) -> Vec<Object> {
     let used = free().next;
     let object = |index| {
         let id = slot(index)?.id();
         let entry = slot(index)?.get(id).filter(|entry| entry.object.client().id == client.id)?;
-        take(id).then(|| entry.object.clone())
+        take(id, &entry.object).then(|| entry.object.clone())
     };
     (0..used).filter_map(object).collect()
 }

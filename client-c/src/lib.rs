@@ -8,13 +8,13 @@
 //! - The exported functions stand in the files of their objects, without comments. Their names
 //!   begin with `leasehold_`, as no other symbol in a program should.
 //! - `unsafe` code is found only where pointers come in or results go out (`border`), and where the
-//!   system needs it: the signal mask, the fork handlers and the symbols in `allocator`.
+//!   system needs it: the signal mask and the fork handlers.
 
 mod acquire;
-mod allocator;
 mod border;
 mod change;
 mod client;
+mod close;
 mod error;
 mod events;
 mod expiry;

@@ -17,6 +17,7 @@ use leasehold::lock::{
 
 use crate::border::LockOptions;
 use crate::client::Client;
+use crate::close;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind, Text};
 use crate::expiry::{self, Time};
@@ -222,8 +223,18 @@ impl Lock {
         matches!(self.state().phase, Phase::Over)
     }
 
+    /// The client is closed, and reports no more events. The hold stays until it is released.
+    pub(crate) fn stop_following(&self) {
+        let mut state = self.state();
+        let task = state.task.take();
+        self.unlock_and_wake(state);
+        if let Some(task) = task {
+            task.cancel();
+        }
+    }
+
     /// The client is being closed, and will give the hold back.
-    pub(crate) fn abandon(&self) -> Option<Owned> {
+    pub(crate) fn end_with_client(&self) -> Option<Owned> {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
         let task = state.task.take();
@@ -471,13 +482,17 @@ impl Lock {
             (_, Some(task)) => task.try_cancel(),
             (_, None) => {}
         }
-        match phase {
-            Phase::Held(owned) if limit.is_zero() => end(owned),
-            Phase::Held(owned) => return self.client.wait_here(limit, owned.release()),
-            Phase::Failed(failure) => return Err(failure),
-            Phase::Waiting(_) | Phase::Over => {}
-        }
-        Ok(())
+        let released = match phase {
+            Phase::Held(owned) if limit.is_zero() => {
+                end(owned);
+                Ok(())
+            }
+            Phase::Held(owned) => self.client.wait_here(limit, owned.release()),
+            Phase::Failed(failure) => Err(failure),
+            Phase::Waiting(_) | Phase::Over => Ok(()),
+        };
+        close::note_release(self, limit);
+        released
     }
 }
 

@@ -90,6 +90,6 @@ extern "C" fn leasehold_session_close(
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         let session = handle::remove(session)?;
         session.client.check()?;
-        session.client.wait(limit, session.api.clone().close())
+        session.client.wait(limit, session.api.clone().close_from_thread())
     })
 }

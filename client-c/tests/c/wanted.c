@@ -87,6 +87,7 @@ int main(int argc, char **argv) {
     CHECK(was_ended(&it));
     start(&it, lock_of(rival, "wanted/e"));
     OK(leasehold_close(other, LEASEHOLD_FOREVER, &error));
-    CHECK(was_ended(&it));
+    /* The listener uses the lock, unless it had not come that far. */
+    CHECK(was_ended(&it) || it.code == LEASEHOLD_SESSION_CLOSED);
     return 0;
 }

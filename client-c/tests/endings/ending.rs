@@ -12,7 +12,11 @@ async fn step() {
     read.await.expect("no panic").expect("a line");
 }
 
-async fn work(session: Session, arguments: Vec<String>, begun: oneshot::Sender<()>) -> Result<(), Error> {
+async fn work(
+    session: Session,
+    arguments: Vec<String>,
+    begun: oneshot::Sender<()>,
+) -> Result<(), Error> {
     let delay = Duration::from_millis(arguments[4].parse().expect("a number"));
     let guard = session.lock(&*arguments[2]).lock_delay(delay).await?;
     assert!(!guard.remaining().is_zero());

@@ -14,7 +14,7 @@ use crate::support::{
     run, skipped, work_dir,
 };
 
-fn source(name: &str) -> PathBuf {
+pub(crate) fn source(name: &str) -> PathBuf {
     package_dir().join("tests/c").join(name)
 }
 
@@ -23,7 +23,7 @@ fn node() -> Cluster {
 }
 
 /// Also returns the address, with the files of a client.
-fn secure_node(spec: Spec) -> (Cluster, String) {
+pub(crate) fn secure_node(spec: Spec) -> (Cluster, String) {
     let spec = spec.secure().expect("keys are made");
     let keys = spec.keys.clone().expect("it is secure");
     let [ca, cert, key] = keys.variables().map(|(_, path)| path.display().to_string());

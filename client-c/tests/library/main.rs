@@ -11,6 +11,7 @@ mod java;
 mod kafka;
 mod languages;
 mod layouts;
+mod linkers;
 mod pinned;
 mod programs;
 mod python;

@@ -96,11 +96,21 @@ fn program(client: &str) -> Option<Box<dyn Fn() -> Command>> {
 }
 
 /// Runs one cell of the table, whose key is its name. Returns what is wrong.
-fn run(rival: &Client, mut program: Command, key: &str, ending: Ending, then: Then) -> Result<(), String> {
+fn run(
+    rival: &Client,
+    mut program: Command,
+    key: &str,
+    ending: Ending,
+    then: Then,
+) -> Result<(), String> {
     let ttl = if ending == Ending::Crash { SHORT_TTL } else { LONG_TTL };
     let delay = if then == Then::Free { LONG_DELAY } else { SHORT_DELAY };
     program.arg(key).args([ttl, delay].map(|time| time.as_millis().to_string()));
-    program.arg(format!("{ending:?}")).process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
+    program
+        .arg(format!("{ending:?}"))
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut process = Process::spawn(program).expect("it starts");
     let (mut input, mut line) = (process.child().stdin.take().expect("piped"), String::new());
     let mut output = BufReader::new(process.child().stdout.take().expect("piped"));
