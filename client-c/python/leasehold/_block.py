@@ -1,20 +1,57 @@
-"""The inside of an `async with`, which is cancelled when its lock is lost."""
+"""The inside of an `async with`, which is cancelled when its lock is lost.
+
+Only a task can be cancelled. So a block must stay with the task that has entered it.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import gc
 import inspect
-import warnings
-from collections.abc import Iterator
 from types import FrameType
 from typing import Any
 
-_ADVICE = "Enter and leave the block in one task, or call check() before each step of the work"
+# These enter a block on behalf of their caller, or leave it.
+_GO_BETWEENS = ("__aenter__", "enter_async_context")
+_CONTEXT_MANAGERS = ("__aenter__", "__aexit__")
+
+_IN_GENERATOR = """is inside an asynchronous generator, where a loss could not stop the work. \
+Put it around the loop that reads the generator, or into a coroutine that the generator awaits:
+
+    async with client.lock(key):
+        async for item in items():
+            ..."""
+_IN_OTHER_TASK = """is entered by a task that ends before the block does, as under asyncio.wait_for \
+or gather, so a loss could not stop the work. Enter it in the task that does the work:
+
+    async with client.lock(key, wait=seconds):
+        ..."""
+
+
+def check_entry(key: str, entering: FrameType | None) -> None:
+    """Raises RuntimeError if the callers of this frame of `__aenter__` would take the block elsewhere."""
+    task = asyncio.current_task()
+    root = getattr(task and task.get_coro(), "cr_frame", None)
+    frame = entering
+    while frame is not None and frame is not root:
+        frame = frame.f_back
+        if frame is None:
+            return
+        if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
+            # That of a context manager rests while its caller works inside the block.
+            if frame.f_back is None or frame.f_back.f_code.co_name not in _CONTEXT_MANAGERS:
+                raise _refusal(key, _IN_GENERATOR)
+        elif frame.f_code.co_name not in _GO_BETWEENS:
+            return
+    if frame is not None:
+        raise _refusal(key, _IN_OTHER_TASK)
+
+
+def _refusal(key: str, reason: str) -> RuntimeError:
+    return RuntimeError(f"`async with` for the lock {key!r} {reason}")
 
 
 class Block:
-    """Belongs to the task that has entered it, unless it lies in a generator that another task runs.
+    """Belongs to the task that has entered it.
 
     As in `asyncio.timeout`, a cancellation by somebody else stays one. Before Python 3.11 a task
     cannot tell two cancellations apart; then the loss of the lock is reported.
@@ -26,84 +63,26 @@ class Block:
         assert task is not None, "only a task can await a lock"
         self._task = task
         self._cancelling = getattr(self._task, "cancelling", lambda: 0)()
-        self._is_lost = False
         self._was_cancelled = False
-        self._generators = list(_calling_generators())
-        self._task.add_done_callback(self._warn_of_move)
+        self._task.add_done_callback(self._report_escape)
 
     def cancel(self) -> None:
-        """Stops the work, or logs that it cannot."""
-        if self._is_lost:
-            return
-        self._is_lost = True
-        worker = _task_inside(self._generators)
-        if worker is None and self._task.done():
-            self._report(f"its work cannot be stopped. {_ADVICE}")
-            return
-        if worker is None and self._generators:
-            # The cancellation will not pass through the block, so nothing turns it into LockLost.
-            self._report("its generator rests at a `yield`, so the task that began it is cancelled")
-        if worker is not None and worker is not self._task:
-            self._task.remove_done_callback(self._warn_of_move)
-            self._task, self._cancelling = worker, 0
-        self._was_cancelled = True
-        self._task.cancel()
+        """Stops the work."""
+        if not self._was_cancelled:
+            self._was_cancelled = self._task.cancel()
+
+    def check(self) -> None:
+        """Raises RuntimeError if the block has outlived its task, which `check_entry` cannot always foresee."""
+        if self._task.done() and not self._task.cancelled():
+            raise _refusal(self._key, _IN_OTHER_TASK)
 
     def leave(self, error: BaseException | None) -> bool:
         """Returns whether the block has ended because its lock was lost."""
-        self._task.remove_done_callback(self._warn_of_move)
+        self._task.remove_done_callback(self._report_escape)
         if not self._was_cancelled:
             return False
         others = getattr(self._task, "uncancel", lambda: 0)()
         return others <= self._cancelling and isinstance(error, asyncio.CancelledError)
 
-    def _report(self, consequence: str) -> None:
-        text = f"the lock {self._key!r} is lost, and {consequence}"
-        self._task.get_loop().call_exception_handler({"message": text})
-
-    def _warn_of_move(self, task: asyncio.Task[Any]) -> None:
-        # A cancelled task drops its generators, and nobody continues them.
-        if not task.cancelled():
-            text = (
-                f"the task that entered `async with` for the lock {self._key!r} has ended inside "
-                f"the block, so a loss of the lock may not stop the work. {_ADVICE}"
-            )
-            warnings.warn(text, RuntimeWarning, stacklevel=1)
-
-
-def _calling_generators() -> Iterator[FrameType]:
-    """Yields the frames of the asynchronous generators on the stack. Any task may resume those."""
-    frame = inspect.currentframe()
-    while frame is not None:
-        caller = frame.f_back
-        # Such a generator rests while its caller works inside the block.
-        is_context_manager = caller is not None and caller.f_code.co_name == "__aenter__"
-        if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR and not is_context_manager:
-            yield frame
-        frame = caller
-
-
-def _task_inside(generators: list[FrameType]) -> asyncio.Task[Any] | None:
-    """Returns a task that awaits something inside one of these generators."""
-    for task in asyncio.all_tasks() if generators else ():
-        if any(frame in generators for frame in _awaited_generators(task.get_coro())):
-            return task
-    return None
-
-
-def _awaited_generators(awaited: Any) -> Iterator[FrameType]:
-    """Follows a chain of `await`, and yields the frames of its asynchronous generators."""
-    while awaited is not None:
-        if inspect.iscoroutine(awaited):
-            awaited = awaited.cr_await
-        elif inspect.isasyncgen(awaited):
-            if awaited.ag_frame is not None:
-                yield awaited.ag_frame
-            awaited = awaited.ag_await
-        else:
-            # What `__anext__` and `anext` return has no attribute that leads on to its generator.
-            awaited = next(filter(_is_step_of_generator, gc.get_referents(awaited)), None)
-
-
-def _is_step_of_generator(value: object) -> bool:
-    return inspect.isasyncgen(value) or type(value).__name__ == "async_generator_asend"
+    def _report_escape(self, _task: asyncio.Task[Any]) -> None:
+        self.check()  # The event loop logs it.

@@ -6,11 +6,20 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import sys
 import threading
 import types
 from collections.abc import Callable
+from typing import Any
 
 Callback = Callable[..., object]
+
+# From Python 3.14 on, a signature would evaluate annotations, whose names may exist only for a type checker.
+_UNEVALUATED: dict[str, Any] = {}
+if sys.version_info >= (3, 14):
+    import annotationlib
+
+    _UNEVALUATED["annotation_format"] = annotationlib.Format.STRING
 
 # An event loop does not keep its tasks alive.
 _tasks: set[asyncio.Task[object]] = set()
@@ -44,7 +53,7 @@ def check_parameters(name: str, callback: Callback | None, *arguments: str) -> N
         return
     try:
         # A decorator may supply further arguments.
-        signature = inspect.signature(callback, follow_wrapped=False)
+        signature = inspect.signature(callback, follow_wrapped=False, **_UNEVALUATED)
     except (TypeError, ValueError):
         return  # Some built-in functions do not tell.
     try:

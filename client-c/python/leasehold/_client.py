@@ -22,7 +22,8 @@ from ._events import Dispatcher, Event
 from ._group import Group
 from ._keys import Key
 from ._library import FOREVER
-from ._lock import Lock, Notices, ReleaseRequest, abandon
+from ._lock import Lock, Notices, ReleaseRequest, prepare_close
+from ._users import Closer
 from ._watch import Change, Leader, Stream, change_of, leader_of
 
 # For how many seconds the end of the program waits for all clients that it has not closed.
@@ -83,7 +84,7 @@ async def connect_async(address: str | None = None, **options: Any) -> Client:
 
 def _close_unwanted(connecting: Future[Client]) -> None:
     if connecting.exception() is None:
-        _close(connecting.result()._client, 0)
+        _close(connecting.result()._client, 0, Closer.here())
 
 
 def _options(lock_delay: float, progress_timeout: float, **further: object) -> _library.Options:
@@ -95,7 +96,7 @@ def _options(lock_delay: float, progress_timeout: float, **further: object) -> _
     )
 
 
-class Client:
+class Client(_library.HasHandle):
     """A connection to a cluster, from `connect`. Close it, or use it in a `with` block.
 
     A client that holds nothing is also closed when nothing refers to it any more.
@@ -332,16 +333,23 @@ class Client:
         """Gives back all locks, and waits until the cluster has confirmed that.
 
         After `timeout` seconds it returns anyway; what was not confirmed is free when the `ttl` has
-        passed. Threads that wait for something of this client get a Closed error. A lock whose `with`
-        block is still running gets its lock-delay.
+        passed. Threads that wait for something of this client get a Closed error.
+
+        No lock is freed under running work: a `with` block, a partition's work, or another thread or
+        task that has acquired the lock. Such a lock is lost, but passes on only when it is released or
+        the `ttl` has passed, and its lock-delay follows. This call does not wait for that.
         """
+        self._close(timeout, Closer.here())
+
+    def _close(self, timeout: float, closer: Closer) -> None:
         limit = milliseconds("timeout", timeout)
-        _waiting.wait(lambda: _close(self._client, limit))
+        _waiting.wait(lambda: _close(self._client, limit, closer))
         self._dispatcher.join()
 
     async def close_async(self, timeout: float = 5) -> None:
         """Like `close`."""
-        await _waiting.wait_async(lambda: self.close(timeout))
+        closer = Closer.here()
+        await _waiting.wait_async(lambda: self._close(timeout, closer))
 
     async def __aenter__(self) -> Client:
         return self
@@ -405,15 +413,14 @@ class Client:
         return functools.partial(_library.request_release, self._client, *hold, *request, FOREVER)
 
 
-def _close(client: int, timeout_ms: int) -> None:
+def _close(client: int, timeout_ms: int, closer: Closer) -> None:
     dispatcher = _open.get(client)
     if dispatcher is None:
         return
-    for handle in dispatcher.working.copy():
-        abandon(handle)
     # Nothing is left to do if it fails: it was closed before, belongs to the parent process, or
     # the cluster does not answer.
-    with contextlib.suppress(Error):
+    with _waiting.delaying_exit(), contextlib.suppress(Error):
+        prepare_close(dispatcher, closer)
         _library.close(client, timeout_ms)
     _open.pop(client, None)
 
@@ -421,14 +428,14 @@ def _close(client: int, timeout_ms: int) -> None:
 def _close_forgotten(client: int) -> None:
     """The garbage collector calls this on any thread, so another one waits for the cluster."""
     if client in _open:
-        close = functools.partial(_close, client, milliseconds("timeout", _EXIT_SECONDS))
-        with contextlib.suppress(RuntimeError):  # No thread can be started while the program ends.
-            _waiting.start(lambda: _waiting.wait(close))
+        limit = milliseconds("timeout", _EXIT_SECONDS)
+        _waiting.start_before_exit(lambda: _close(client, limit, Closer.here()))
 
 
 @atexit.register
 def _close_all() -> None:
-    end = time.monotonic() + _EXIT_SECONDS
+    end, closer = time.monotonic() + _EXIT_SECONDS, Closer.here(is_exiting=True)
     for client, dispatcher in _open.copy().items():
-        _close(client, milliseconds("timeout", max(0, end - time.monotonic())))
+        _close(client, milliseconds("timeout", max(0, end - time.monotonic())), closer)
         dispatcher.join()
+    _waiting.wait_for_delayers(end)

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from . import _library, _waiting
 from ._errors import Error
+from ._users import Users
 
 # The client is closed or broken; there are no further events.
 OVER = 0
@@ -67,8 +68,8 @@ class Dispatcher:
         self._client = client
         self._numbers = itertools.count(1)
         self._receivers: dict[int, Receiver] = {}
-        # The handles of the locks and partitions whose work a close of the client would interrupt.
-        self.working: set[int] = set()
+        # The granted locks and partitions, by their handles.
+        self.held: dict[int, Users] = {}
         self._end: Event | None = None
         self._process = os.getpid()
         # Under gevent the thread is a greenlet, which must not wait inside the library. It waits for

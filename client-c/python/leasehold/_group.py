@@ -14,9 +14,10 @@ from . import _callbacks, _library
 from ._errors import Error, LockLost, class_of
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._lock import abandon, check_handle, give_back, is_interruption
+from ._users import Users
 
 
-class Partition:
+class Partition(_library.HasHandle):
     """A partition that this worker owns.
 
     number: from 0 on
@@ -92,7 +93,7 @@ def _restarting(partition: Partition, on_error: OnError | None) -> Iterator[None
             _library.restart(partition._handle)
 
 
-class Group:
+class Group(_library.HasHandle):
     """A worker of a group, from `Client.group`. It can be run once."""
 
     def __init__(self, dispatcher: Dispatcher, join: Join) -> None:
@@ -174,8 +175,8 @@ class Group:
                 try:
                     await serve()
                 finally:
-                    for handle, task in tasks.items():
-                        abandon(handle)
+                    # Each task gives its partition up when it has ended.
+                    for task in tasks.values():
                         task.cancel()
 
     def leave(self) -> None:
@@ -207,7 +208,7 @@ class Group:
     @contextlib.contextmanager
     def _working(self, partition: Partition) -> Iterator[None]:
         try:
-            self._dispatcher.working.add(partition._handle)
+            self._dispatcher.held[partition._handle] = Users(None, is_in_block=True)
             yield
         except BaseException as error:  # noqa: BLE001 (`run` raises it)
             if is_interruption(error):
@@ -220,7 +221,7 @@ class Group:
 
     def _release(self, handle: int) -> None:
         self._partitions.pop(handle, None)
-        self._dispatcher.working.discard(handle)
+        self._dispatcher.held.pop(handle, None)
         give_back(handle)
 
     def _take(self, event: Event) -> list[Partition]:

@@ -218,6 +218,7 @@ watch_end = _checked("watch_end", _HANDLE)
 dispatch = _checked("dispatch", _HANDLE, c_int64, Handler, c_void_p)
 
 remaining_ns = _function("remaining_ns", c_int64, _HANDLE)
+outlast_close = _function("outlast_close", None, _HANDLE)
 progress = _function("progress", None, _HANDLE)
 wanted = _function("wanted", ctypes.c_bool, _HANDLE)
 place_thread = _function("place_thread", None, _HANDLE)
@@ -241,3 +242,13 @@ def version() -> str:
     """The version of the library."""
     text: bytes = _version()
     return text.decode()
+
+
+class HasHandle:
+    """An object with a handle, which means nothing to another process."""
+
+    def __reduce__(self) -> str:
+        raise TypeError(
+            f"a leasehold.{type(self).__name__} cannot be copied or sent to another process. Each "
+            "process opens its own client with leasehold.connect(); pass it a key or a token instead"
+        )

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import functools
+import inspect
 import queue
 import threading
 from collections.abc import Callable, Iterator
@@ -17,14 +19,18 @@ from types import TracebackType
 from typing import NamedTuple
 
 from . import _arguments, _callbacks, _library, _waiting
-from ._block import Block
+from ._block import Block, check_entry
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._turns import Turn
+from ._users import Closer, Users
 
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
 _NOT_OWNER, _NOT_QUEUED, _BAD_HANDLE, _FORKED, _PENDING, _EXPIRED = 309, 312, 602, 603, 605, 610
+
+# The handles that were in use when their client was closed. No later close confirms their ends.
+_outlasting: set[int] = set()
 
 
 class Position(NamedTuple):
@@ -58,7 +64,7 @@ class Notices(NamedTuple):
             _callbacks.check_parameters(name, callback, *arguments)
 
 
-class Lock:
+class Lock(_library.HasHandle):
     """A lock, from `Client.lock`, `Client.permits` or `Client.lead`. Use it in a `with` block.
 
     key: its key
@@ -101,6 +107,7 @@ class Lock:
         self._is_acquired = False
         self._is_abandoned = False
         self._block: Block | None = None
+        self._users: Users | None = None
         # Wake the threads and tasks in `wait_wanted`.
         self._listeners: list[Callable[[], object]] = []
 
@@ -178,11 +185,13 @@ class Lock:
     @property
     def remaining(self) -> float:
         """For how many seconds the lock is held if it is not renewed again; 0 if it is lost."""
+        self._note_use()
         nanoseconds: int = _library.remaining_ns(self._handle)
         return nanoseconds / 1e9
 
     def check(self) -> None:
         """Raises LockLost if the lock is lost. Costs a few microseconds."""
+        self._note_use()
         check_handle(self._handle.value)
 
     def progress(self) -> None:
@@ -263,6 +272,7 @@ class Lock:
                 raise
 
     async def __aenter__(self) -> Lock:
+        check_entry(self.key, inspect.currentframe())
         await self._acquire_async(blocks=1)
         self._block = Block(self.key)
         return self
@@ -282,6 +292,15 @@ class Lock:
         except Error:
             if kind is None or was_cancelled:
                 raise
+        if block is not None and kind is None:
+            block.check()
+
+    def _note_use(self) -> None:
+        users, block = self._users, self._block
+        if users is not None:
+            users.threads.add(threading.get_ident())
+        if block is not None:
+            block.check()
 
     @contextlib.contextmanager
     def _ending_block(self) -> Iterator[None]:
@@ -400,19 +419,22 @@ class Lock:
         """Reads the outcome of the request, and raises if it is not a lock that is held now."""
         if outcome.error is not None:
             raise outcome.error
+        turn = self._turns[0]
+        # Before the check, so that a close either knows of this user or makes the check fail.
+        self._users = Users(turn.task, is_in_block=turn.blocks > 0)
+        self._dispatcher.held[self._handle.value] = self._users
         self.check()
         self.token = outcome.token
         self.floor = _library.floor(self._handle)
         self._is_acquired, self._is_abandoned = True, False
-        if self._options.lock_delay_ms > 0 and self._turns[0].blocks > 0:
-            self._dispatcher.working.add(self._handle.value)
         if self._notices.on_wanted is not None:
             _library.wanted(self._handle)  # Begins to listen.
 
     def _vacate(self, turn: Turn) -> None:
         """Makes this object free for another use."""
         self._is_acquired = self.at_risk = False
-        self._dispatcher.working.discard(self._handle.value)
+        self._users = None
+        self._dispatcher.held.pop(self._handle.value, None)
         self._wake_listeners()
         self._dispatcher.remove(self._options.user)
         turn.is_busy = False
@@ -436,16 +458,35 @@ def check_handle(handle: int) -> None:
     raise _library.error_of(_EXPIRED)
 
 
+def prepare_close(dispatcher: Dispatcher, closer: Closer) -> None:
+    """Gives back the locks that nobody uses, and keeps the close from freeing the others."""
+    for handle, users in dispatcher.held.copy().items():
+        if users.may_work_after(closer):
+            _outlasting.add(handle)
+            _library.outlast_close(handle)
+        elif users.is_in_block:
+            abandon(handle)
+        else:
+            give_back(handle)
+
+
 def give_back(handle: int) -> None:
     """Releases without waiting, unless that was done before."""
-    with contextlib.suppress(Error):
-        _library.release(handle, 0)
+    _end(handle, lambda: _library.release(handle, 0))
 
 
 def abandon(handle: int) -> None:
     """Like `give_back`, for interrupted work."""
+    _end(handle, lambda: _library.abandon(handle))
+
+
+def _end(handle: int, end: Callable[[], None]) -> None:
     with contextlib.suppress(Error):
-        _library.abandon(handle)
+        if handle in _outlasting and _library.remaining_ns(handle) == 0:
+            _waiting.start_before_exit(functools.partial(_release, handle))
+        else:
+            _outlasting.discard(handle)
+            end()
 
 
 def is_interruption(error: BaseException | None) -> bool:
@@ -465,7 +506,9 @@ def _release(handle: int) -> None:
     except LockLost as error:
         lost = error  # Says more than the release will.
     try:
-        _library.release(handle, _CONFIRMATION_MS)
+        with _waiting.delaying_exit() if handle in _outlasting else contextlib.nullcontext():
+            _outlasting.discard(handle)
+            _library.release(handle, _CONFIRMATION_MS)
     except Unavailable:
         pass  # The library keeps trying, and at worst the lease runs out.
     except Error as error:

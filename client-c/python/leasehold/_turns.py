@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 
 from . import _library
 from ._events import Dispatcher, on_loop
+from ._users import current_task
 
 _HELD, _TIMED_OUT = 306, 317
 
@@ -37,9 +38,7 @@ class Turn:
         self._dispatcher = dispatcher
         self._wake: Callable[[], object] = lambda: None
         self._thread = threading.current_thread()
-        self._task: object = None
-        with contextlib.suppress(RuntimeError):  # No event loop runs.
-            self._task = asyncio.current_task()
+        self.task = current_task()
 
     @classmethod
     def of_caller(cls, turns: list[Turn], dispatcher: Dispatcher, *, is_async: bool) -> Turn:
@@ -48,7 +47,7 @@ class Turn:
         if turns:
             dispatcher.check()
         for turn in turns[:1] if is_async else turns.copy():
-            is_own = turn._task in (None, new._task)
+            is_own = turn.task in (None, new.task)
             # A blocking call would also keep the other tasks of its thread from ending their turns.
             if turn._thread is new._thread and (is_own or not is_async):
                 if turn.is_busy or not is_own:
@@ -116,7 +115,7 @@ class Turn:
             self._wake = lambda: None
             self._dispatcher.remove(number)
         self._dispatcher.check()
-        if not self.is_first():
-            raise _library.error_of(_TIMED_OUT)
         if is_limited:
-            self.wait_ms = max(1, self.wait_ms - int((time.monotonic() - start) * 1000))
+            self.wait_ms -= int((time.monotonic() - start) * 1000)
+        if not self.is_first() or (is_limited and self.wait_ms <= 0):
+            raise _library.error_of(_TIMED_OUT)

@@ -9,15 +9,22 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import contextlib
 import importlib
+import os
 import sys
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
+
+# One entry for each call that gives locks back. Unlike a condition, a set works across gevent, signals and forks.
+_before_exit: set[object] = set()
+os.register_at_fork(after_in_child=_before_exit.clear)
 
 
 def start(
@@ -57,6 +64,34 @@ def wait(call: Callable[[], Result]) -> Result:
 async def wait_async(call: Callable[[], Result]) -> Result:
     """Like `wait`. If the task is cancelled, the call goes on."""
     return await asyncio.wrap_future(start(call))
+
+
+@contextlib.contextmanager
+def delaying_exit() -> Iterator[None]:
+    """Makes `wait_for_delayers` wait for the end of the block."""
+    entry = object()
+    try:
+        _before_exit.add(entry)
+        yield
+    finally:
+        _before_exit.discard(entry)
+
+
+def start_before_exit(call: Callable[[], object]) -> None:
+    """Like `start`, for a call that the end of the program waits for. Without a thread, it runs here."""
+    delay = contextlib.ExitStack()
+    delay.enter_context(delaying_exit())
+    try:
+        start(lambda: wait(call), lambda _: delay.close())
+    except RuntimeError:
+        with delay:
+            call()
+
+
+def wait_for_delayers(end: float) -> None:
+    """Waits for the calls above, at most until this time of `time.monotonic`."""
+    while _before_exit and time.monotonic() < end:
+        time.sleep(0.001)
 
 
 def is_green() -> bool:

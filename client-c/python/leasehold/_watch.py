@@ -81,7 +81,7 @@ Begin = Callable[[bytes, int, ctypes.c_uint64], None]
 Item = TypeVar("Item")
 
 
-class Stream(Generic[Item]):
+class Stream(_library.HasHandle, Generic[Item]):
     """What `Client.observe` and `Client.watch` return. Each loop over it begins a new watch."""
 
     def __init__(

@@ -35,7 +35,7 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
                 async with other.lock("asyncio/held", wait=0.01):
                     self.fail("the block ran")
             with self.assertRaises(asyncio.TimeoutError):
-                await asyncio.wait_for(other.lock("asyncio/held").__aenter__(), 0.1)
+                await asyncio.wait_for(other.lock("asyncio/held").acquire_async(), 0.1)
         # What was cancelled does not hold the lock now.
         async with self.client.lock("asyncio/held", wait=PATIENCE):
             pass
@@ -108,7 +108,7 @@ class EndedLoop(unittest.TestCase):
         client, other = enter(self, connect()), enter(self, connect())
         loop = asyncio.new_event_loop()
         with other.lock("asyncio/ended"):
-            waits = loop.create_task(client.lock("asyncio/ended").__aenter__())
+            waits = loop.create_task(client.lock("asyncio/ended").acquire_async())
             loop.run_until_complete(asyncio.sleep(0.1))
             loop.close()
         with other.lock("asyncio/ended", wait=PATIENCE):

@@ -5,6 +5,7 @@ import contextlib
 import gc
 import os
 import queue
+import sys
 import threading
 import unittest
 from unittest import mock
@@ -23,82 +24,86 @@ class Losses(unittest.IsolatedAsyncioTestCase):
         self.node = enter(self, TestNode())
         self.client = self.node.connect()
 
-    async def enter_in_another_task(self, entering):
-        with self.assertWarnsRegex(RuntimeWarning, "has ended inside the block"):
-            await asyncio.ensure_future(entering)
-            await asyncio.sleep(0)  # This task was woken first.
-
-    async def test_a_generator_stops_in_the_task_that_has_taken_it_over(self):
+    async def test_a_block_in_a_generator_is_refused_before_it_takes_the_lock(self):
         @contextlib.asynccontextmanager
         async def wrapped(lock):
             async with lock:
                 yield
 
-        async def stream(context):
-            async with context:
-                yield "first"
-                await asyncio.sleep(PATIENCE)
-                yield "without the lock"
-
-        async def forward(items):
-            async for item in items:
-                yield item
-
-        for wrap in (lambda lock: lock, wrapped):
-            items = forward(stream(wrap(self.client.lock("stream"))))
-            await self.enter_in_another_task(items.__anext__())
-            self.node.lose("stream")
-            with self.assertRaises(leasehold.LockLost):
-                async for item in items:
-                    self.fail(item)
-
-    async def test_a_generator_stops_in_another_task_while_the_first_one_lives(self):
-        async def stream():
-            async with self.client.lock("stream"):
-                yield "first"
-                self.node.lose("stream")
-                await asyncio.sleep(PATIENCE)
-                yield "without the lock"
-
-        items = stream()
-        await items.__anext__()
-        with self.assertRaises(leasehold.LockLost):
-            await asyncio.shield(items.__anext__())
-
-    async def test_a_consumer_that_is_cancelled_outside_the_block_is_reported(self):
-        reports = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, it: reports.append(it["message"]))
-
-        async def stream():
-            async with self.client.lock("stream"):
+        @contextlib.asynccontextmanager
+        async def stacked(lock):
+            async with contextlib.AsyncExitStack() as stack:
+                await stack.enter_async_context(lock)
                 yield
 
-        async def send():
-            async for _ in stream():
-                self.node.lose("stream")
-                await asyncio.sleep(PATIENCE)
+        async def rows(context):
+            async with context:
+                yield "row"
 
-        async def work_inside():
-            async with contextlib.asynccontextmanager(stream)():
-                self.node.lose("stream")
-                await asyncio.sleep(PATIENCE)
+        async def upper(source):
+            async for row in source:
+                yield row.upper()
 
-        with self.assertRaises(leasehold.LockLost):
-            await work_inside()
-        self.assertEqual(reports, [])
-        with self.assertRaises(asyncio.CancelledError):
-            await asyncio.ensure_future(send())
-        self.assertIn("'stream' is lost, and its generator rests", reports[0])
+        for wrap in (lambda lock: lock, wrapped):
+            with self.assertRaisesRegex(RuntimeError, "(?s)generator.*async for item"):
+                async for row in upper(rows(wrap(self.client.lock("stream")))):
+                    self.fail(row)
+            self.assertFalse(is_held(self.client, "stream"))
+        for wrap in (wrapped, stacked):
+            with self.assertRaises(leasehold.LockLost):
+                async with wrap(self.client.lock("stream")):
+                    self.node.lose("stream")
+                    await asyncio.sleep(PATIENCE)
 
-    async def test_work_that_cannot_be_found_is_reported(self):
+    async def test_a_generator_may_await_a_coroutine_with_a_block(self):
+        async def token():
+            async with self.client.lock("stream") as lock:
+                return lock.token
+
+        async def tokens():
+            yield await token()
+
+        self.assertEqual(len([it async for it in tokens()]), 1)
+
+    async def test_a_block_entered_under_a_time_limit_stops_or_is_refused(self):
+        @contextlib.asynccontextmanager
+        async def wrapped(lock):
+            async with lock:
+                yield
+
+        expected = leasehold.LockLost if sys.version_info >= (3, 12) else RuntimeError
+        for wrap in (lambda lock: lock, wrapped):
+            with self.assertRaises(expected):
+                async with contextlib.AsyncExitStack() as stack:
+                    entering = stack.enter_async_context(wrap(self.client.lock("job")))
+                    await asyncio.wait_for(entering, PATIENCE)
+                    self.node.lose("job")
+                    await asyncio.sleep(PATIENCE)
+        with self.assertRaisesRegex(RuntimeError, "wait=seconds"):
+            await asyncio.gather(self.client.lock("job").__aenter__())
+
+    async def test_a_block_that_outlives_its_task_fails_without_a_loss(self):
         reports = asyncio.Queue()
         asyncio.get_running_loop().set_exception_handler(lambda _, it: reports.put_nowait(it))
-        with self.assertRaises(leasehold.LockLost):
-            async with contextlib.AsyncExitStack() as stack:
-                await self.enter_in_another_task(stack.enter_async_context(self.client.lock("job")))
-                self.node.lose("job")
-                report = await asyncio.wait_for(reports.get(), PATIENCE)
-                self.assertIn("'job' is lost, and its work cannot be stopped", report["message"])
+        stack = contextlib.AsyncExitStack()
+
+        async def take():
+            return await stack.enter_async_context(self.client.lock("job"))
+
+        lock = await asyncio.ensure_future(take())
+        self.assertIn("wait=seconds", str((await reports.get())["exception"]))
+        self.assertRaisesRegex(RuntimeError, "wait=seconds", lock.check)
+        self.assertTrue(is_held(self.node.connect(), "job"))
+        with self.assertRaisesRegex(RuntimeError, "wait=seconds"):
+            await stack.aclose()
+        self.assertFalse(is_held(self.client, "job"))
+
+    async def test_the_annotations_of_a_callback_are_not_evaluated(self):
+        # Only from Python 3.14 on may they name what does not exist.
+        annotation = "Missing" if sys.version_info >= (3, 14) else "'Missing'"
+        names = {}
+        exec(f"def step_down(lock: {annotation}): pass", names)
+        self.assertEqual(self.client.lock("job", on_lost=names["step_down"]).key, "job")
 
     async def test_callbacks_may_be_coroutines(self):
         calls = asyncio.Queue()

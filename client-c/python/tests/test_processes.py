@@ -1,6 +1,8 @@
 """The package's place in a process: signals, forks, and the end of the interpreter."""
 
+import copy
 import os
+import pickle
 import signal
 import socket
 import subprocess
@@ -10,7 +12,7 @@ import unittest
 
 import leasehold
 
-from cluster import ADDRESS, PATIENCE, connect, enter, is_held
+from cluster import ADDRESS, PATIENCE, connect, enter, frozen, is_held
 
 
 class Interrupts(unittest.TestCase):
@@ -107,6 +109,20 @@ next(leaders)
 threading.Thread(target=wait, daemon=True).start()
 """
 
+# The client is forgotten, and its close is still under way at the exit.
+FORGOTTEN = """
+import sys, time, leasehold
+
+def main():
+    lock = leasehold.connect(sys.argv[1], ttl=600).lock("processes/forgotten").acquire()
+    print("held", flush=True)
+    sys.stdin.readline()
+    lock.abandon()
+
+main()
+time.sleep(0.05)
+"""
+
 
 PINNED = """
 import os, sys, time
@@ -152,6 +168,23 @@ class Processes(unittest.TestCase):
 
     def test_workers_have_clients_of_their_own(self) -> None:
         self.run_program(MULTIPROCESSING)
+
+    def test_the_exit_waits_for_the_close_of_a_forgotten_client(self) -> None:
+        command = [sys.executable, "-c", FORGOTTEN, ADDRESS]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, **pipes) as program:
+            program.stdout.readline()
+            with frozen():
+                program.stdin.close()
+                self.assertRaises(subprocess.TimeoutExpired, program.wait, 1)
+        self.assertEqual(program.returncode, 0)
+
+    def test_an_object_with_a_handle_says_why_it_cannot_be_sent(self) -> None:
+        with connect() as client:
+            for it in (client, client.lock("k"), client.group("g", 1), client.watch("k")):
+                for send in (pickle.dumps, copy.deepcopy):
+                    text = f"{type(it).__name__} cannot be .* opens its own client"
+                    self.assertRaisesRegex(TypeError, text, send, it)
 
     def test_the_end_of_a_program_gives_its_locks_back(self) -> None:
         self.run_program(CARELESS)

@@ -79,13 +79,7 @@ class Recipes(unittest.TestCase):
         self.assertEqual(database.execute(invoices).fetchall(), [])
 
     def test_at_most_three_workers_work(self) -> None:
-        names = self.directory / "names"
-        names.write_text("a\nb\nc\n")
-        workers = [self.start("worker.sh", "sh", "-c", JOB) for _ in range(4)]
-        for _ in range(3):
-            with names.open() as lines:
-                workers.append(self.start("worker.py", "sh", "-c", JOB, stdin=lines))
-        self.finish(workers)
+        self.finish([self.start("worker.sh", "sh", "-c", JOB) for _ in range(13)])
         self.assertLessEqual(self.most_at_once(), 3)
         self.assertEqual(self.log.read_text().count("begin"), 13)
 

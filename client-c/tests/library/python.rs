@@ -4,25 +4,27 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+use leasehold_harness::command::Printed as _;
 use leasehold_harness::process::{beside_others, binary, tool};
 use leasehold_harness::skip;
 
 use crate::support::{command, is_installed, package_dir, run, run_to_end, work_dir};
 
 /// Installs the package as its README says, and returns the interpreter that has it.
-fn interpreter() -> Option<PathBuf> {
-    if !is_installed("python3") {
+fn interpreter(name: &str) -> Option<PathBuf> {
+    // The installations share the package's build directory.
+    static TURN: Mutex<()> = Mutex::new(());
+    let python = package_dir().join("../target/tools").join(name).join("bin/python");
+    if !python.exists() {
+        skip::missing(&format!("{name}, which .ci/install installs"));
         return None;
     }
-    let environment = work_dir().join("python");
-    let mut venv = Command::new("python3");
-    venv.args(["-m", "venv", "--clear"]).arg(&environment);
-    if !venv.output().is_ok_and(|output| output.status.success()) {
-        skip::missing("Python's module venv (python3-venv in Debian)");
-        return None;
-    }
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let environment = work_dir().join(name);
+    run(Command::new(python).args(["-m", "venv", "--clear"]).arg(&environment));
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("target/tmp");
     let mut pip = Command::new(environment.join("bin/pip"));
     pip.args(["install", "--no-index", "--disable-pip-version-check"]);
@@ -43,8 +45,20 @@ fn node_pids(cluster: &Cluster) -> String {
 
 #[test]
 #[ignore = "external"]
-fn python_programs_use_the_package() {
-    let Some(python) = interpreter() else { return };
+fn python_programs_use_the_package_on_the_oldest_python() {
+    let Some(python) = interpreter("python-oldest") else { return };
+    run_the_packages_tests(&python);
+}
+
+#[test]
+#[ignore = "external"]
+fn python_programs_use_the_package_on_the_newest_python() {
+    let Some(python) = interpreter("python-newest") else { return };
+    run_the_packages_tests(&python);
+    run_the_manuals_test(&python);
+}
+
+fn run_the_packages_tests(python: &Path) {
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     let leasehold = binary("leasehold").expect("it is built");
@@ -57,28 +71,29 @@ fn python_programs_use_the_package() {
     tests.retain(|test| test.file_name().to_string_lossy().starts_with("test_"));
     assert!(!tests.is_empty(), "the package has no tests");
     for test in tests {
-        let mut command = Command::new(&python);
+        let mut command = Command::new(python);
         command.arg("-B").arg(test.path()).env("PATH", &path);
         command.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
         command.env("LEASEHOLD_NODE_PIDS", node_pids(&cluster));
         run_to_end(command);
     }
-    run_the_manuals_test(&python);
 }
 
-/// With Debian's pytest, which must find the fixture through the installed package.
+/// Pytest must find the fixture through the installed package.
 fn run_the_manuals_test(python: &Path) {
-    let debian = Path::new("/usr/lib/python3/dist-packages");
-    if !debian.join("pytest").exists() {
-        return skip::missing("pytest (python3-pytest in Debian)");
-    }
+    const SITE: &str = "import site; print(site.getsitepackages()[0])";
     let page = include_str!("../../../docs/use/testing.md");
     let block = page.split("```").find_map(|part| part.strip_prefix("python\n"));
     let file = work_dir().join("test_job.py");
     fs::write(&file, block.expect("the page has one")).expect("writable");
     let mut pytest = Command::new(python);
     pytest.args(["-B", "-m", "pytest", "-q", "-p", "no:cacheprovider"]).arg(file);
-    pytest.env("PYTHONPATH", debian).env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
+    // The environment's interpreter is a link to the one that has pytest.
+    let packages =
+        run(Command::new(fs::canonicalize(python).expect("it exists")).args(["-c", SITE]));
+    pytest
+        .env("PYTHONPATH", packages.stdout().trim())
+        .env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
     run_to_end(pytest);
 }
 
