@@ -19,7 +19,7 @@
     F(open_env) F(keep_alive) F(close) F(pool_open) F(begin) F(await) F(release) F(abandon) \
     F(remaining_ns) F(progress) F(token) F(floor) F(wanted) F(set_value) F(grant_of) \
     F(begin_join) F(restart) F(leave) F(get) F(list) F(observe) F(watch_prefix) F(watch_end) \
-    F(dispatch) F(strerror) F(place_thread)
+    F(dispatch) F(strerror) F(place_thread) F(outlast_close)
 
 /* The functions of libleasehold, with the types that its header declares. */
 #define DECLARE(name) __typeof__(leasehold_##name) *name;
@@ -188,6 +188,7 @@ METHOD(jint, release, jlong lock, jlong timeout_ms) {
 
 METHOD(jint, abandon, jlong lock) { return c.abandon(HANDLE(lock, lock), NULL); }
 METHOD(jlong, remainingNanos, jlong lock) { return c.remaining_ns(HANDLE(lock, lock)); }
+METHOD(void, outlastClose, jlong lock) { c.outlast_close(HANDLE(lock, lock)); }
 METHOD(void, progress, jlong lock) { c.progress(HANDLE(lock, lock)); }
 METHOD(jlong, token, jlong lock) { return (jlong)c.token(HANDLE(lock, lock)); }
 METHOD(jlong, floor, jlong lock) { return (jlong)c.floor(HANDLE(lock, lock)); }
@@ -374,6 +375,7 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(release, "(JJ)I"),
     ENTRY(abandon, "(J)I"),
     ENTRY(remainingNanos, "(J)J"),
+    ENTRY(outlastClose, "(J)V"),
     ENTRY(progress, "(J)V"),
     ENTRY(token, "(J)J"),
     ENTRY(floor, "(J)J"),

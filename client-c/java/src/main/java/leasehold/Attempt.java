@@ -44,6 +44,7 @@ final class Attempt {
             try {
                 attempt.send();
                 attempt.awaitDecision();
+                attempt.lock.noteUser();
                 isHeld = attempt.takeGrant();
             } finally {
                 if (!isHeld) {
@@ -102,7 +103,7 @@ final class Attempt {
         if (lock.token == 0 && failure != null) {
             throw Threads.rethrow(failure);
         }
-        return lock.isHeld();
+        return lock.isValid();
     }
 
     /** Runs on an executor, which repeats it if the future runs out of heap. */

@@ -215,12 +215,16 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Releases all locks and partitions at once, so stop their work first. Locks that are still
-     * open count as lost, and work that this interrupts gets its lock-delay. Waiting calls and later
-     * calls throw {@link ClosedException}.
+     * Ends all locks and partitions. Those that are still open count as lost. Waiting calls and
+     * later calls throw {@link ClosedException}.
      *
-     * <p>This waits up to 5 seconds for the cluster's confirmation, even if the thread is
-     * interrupted. Without a confirmation, the locks pass on after their TTL.
+     * <p>No lock is freed under running work. If another living thread has acquired or checked it, or
+     * {@link Lock#run} or a group works under it, it passes on only when it is closed or its TTL has
+     * passed, and its lock-delay follows.
+     *
+     * <p>This waits up to 5 seconds for the cluster's confirmation and for the work that it
+     * interrupts, even if the thread is interrupted. Without a confirmation, the locks pass on after
+     * their TTL.
      */
     @Override
     public void close() {
@@ -296,9 +300,17 @@ public final class Client implements AutoCloseable {
     }
 
     private void closeHere() {
+        long endNanos = System.nanoTime() + CONFIRMATION_MILLIS * 1_000_000;
         // A second caller waits too: it may be the shutdown hook that keeps the JVM alive.
         synchronized (closing) {
             Native.close(handle, CONFIRMATION_MILLIS);
+        }
+        boolean wasInterrupted = Thread.interrupted(); // It would end each pause at once.
+        while (dispatcher.stoppingWork.get() > 0 && System.nanoTime() - endNanos < 0) {
+            Threads.pause();
+        }
+        if (wasInterrupted) {
+            Thread.currentThread().interrupt();
         }
         calls.shutdown();
         releases.shutdown();

@@ -2,6 +2,7 @@ package leasehold;
 
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
@@ -23,6 +24,10 @@ final class Dispatcher {
     final CallbackExecutor callbacks = new CallbackExecutor("leasehold-callback");
     /** Interrupts work, which can block because it closes the channel that the work uses. */
     final CallbackExecutor interrupts = new CallbackExecutor("leasehold-interrupt");
+    /** How many holds have work that the close of the client has interrupted, and that still runs. */
+    final AtomicInteger stoppingWork = new AtomicInteger();
+    /** The thread that has closed the client first. */
+    volatile Thread closer;
 
     private final Map<Id, Consumer<Event>> receivers = new ConcurrentHashMap<>();
     private final AtomicLong lastId = new AtomicLong();
@@ -84,6 +89,9 @@ final class Dispatcher {
 
     /** Ends all waits, and reports all locks as lost. */
     void close() {
+        if (closer == null) {
+            closer = Thread.currentThread();
+        }
         last.compareAndSet(null, closed);
         reportShutdown();
     }

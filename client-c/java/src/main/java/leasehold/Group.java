@@ -250,8 +250,8 @@ public final class Group implements AutoCloseable {
             }
         } finally {
             if (partition.markClosed()) {
-                Native.release(partition.handle, 0);
-                partition.cleanUp.run();
+                Native.release(partition.handle, partition.isAwaited() ? Client.CONFIRMATION_MILLIS : 0);
+                partition.cleanUp();
             }
         }
     }

@@ -2,6 +2,7 @@ package leasehold;
 
 import java.time.Duration;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
 import leasehold.Tasks.Task;
 
 /**
@@ -18,24 +19,32 @@ public abstract sealed class Hold permits Lock, Partition {
     // A hold is allocated before its grant, so that neither the grant nor the loss needs heap.
     volatile long handle;
     volatile long token;
-    /** Runs after the handle was released. */
-    final Runnable cleanUp;
+    /** Whether work goes on in a future, on threads that nobody knows. */
+    volatile boolean hasFutureWork;
 
     /** The C library's code for that cause of a risk. */
     private static final int NO_PROGRESS = 614;
 
+    /** Whether the close of the client waits for the interrupted work to free the handle. */
+    private static final int UNAWAITED = 0, AWAITED = 1, FREED = 2;
+
     private final String key;
+    private final Runnable cleanUp;
+    private final Dispatcher dispatcher;
+    private final AtomicInteger awaited = new AtomicInteger(UNAWAITED);
+    /** The first thread that has acquired or checked the hold, and whether another one has too. */
+    private final AtomicReference<Thread> user = new AtomicReference<>();
+    private volatile boolean hasSeveralUsers;
     /** Why the hold has ended, or 0. */
     private final AtomicInteger reason = new AtomicInteger();
     private final Workers workers = new Workers();
     private final Task interruption = new Task(workers::interrupt);
-    private final CallbackExecutor interrupts;
     private volatile boolean isAtRisk;
     /** Whether the latest risk was a lack of progress. */
     private volatile boolean isStuck;
 
     Hold(Dispatcher dispatcher, String key, Runnable cleanUp) {
-        this.interrupts = dispatcher.interrupts;
+        this.dispatcher = dispatcher;
         this.key = key;
         this.cleanUp = cleanUp;
     }
@@ -50,6 +59,7 @@ public abstract sealed class Hold permits Lock, Partition {
      * must refuse a fencing token that is lower than the highest that it has seen.
      */
     public long token() {
+        noteUser();
         return token;
     }
 
@@ -76,6 +86,7 @@ public abstract sealed class Hold permits Lock, Partition {
 
     /** {@return {@link #remaining} in nanoseconds, without allocating} */
     public long remainingNanos() {
+        noteUser();
         return hasEnded() ? 0 : Native.remainingNanos(handle);
     }
 
@@ -104,8 +115,12 @@ public abstract sealed class Hold permits Lock, Partition {
      */
     public void abandon() {
         if (markClosed()) {
-            Native.abandon(handle);
-            cleanUp.run();
+            if (isAwaited()) {
+                Native.release(handle, Client.CONFIRMATION_MILLIS); // The JVM may halt after the close.
+            } else {
+                Native.abandon(handle);
+            }
+            cleanUp();
         }
     }
 
@@ -144,8 +159,37 @@ public abstract sealed class Hold permits Lock, Partition {
         return reason.get() != 0;
     }
 
+    /** Like {@link #isHeld}, for the library's own threads. */
+    boolean isValid() {
+        return !hasEnded() && Native.remainingNanos(handle) > 0;
+    }
+
     boolean isLost() {
-        return !isHeld() && endReason() != RELEASED;
+        return !isValid() && endReason() != RELEASED;
+    }
+
+    boolean isLostToClose() {
+        return reason.get() == ErrorCode.SESSION_CLOSED;
+    }
+
+    boolean isAwaited() {
+        return awaited.get() == AWAITED;
+    }
+
+    /** Call it after the handle was released. */
+    void cleanUp() {
+        if (awaited.getAndSet(FREED) == AWAITED) {
+            dispatcher.stoppingWork.decrementAndGet();
+        }
+        cleanUp.run();
+    }
+
+    /** Makes the calling thread one under which no other thread's close frees the hold. */
+    void noteUser() {
+        Thread caller = Thread.currentThread();
+        if (user.get() != caller && !hasSeveralUsers && !user.compareAndSet(null, caller)) {
+            hasSeveralUsers = true;
+        }
     }
 
     /** Returns why a hold that is not held has ended. The clock can tell before the dispatcher. */
@@ -167,17 +211,42 @@ public abstract sealed class Hold permits Lock, Partition {
 
     /** Takes an error code or {@link #RELEASED}. Only the first call counts. */
     void end(int code) {
-        boolean isClientClosing = code == ErrorCode.BAD_HANDLE && !hasEnded();
-        if (isClientClosing && !workers.isEmpty()) {
-            Native.abandon(handle); // The close would skip the lock-delay of the work that it interrupts.
+        boolean isClientClosing = code == ErrorCode.BAD_HANDLE;
+        boolean isFirst = reason.compareAndSet(0, isClientClosing ? ErrorCode.SESSION_CLOSED : code);
+        // Also the second caller, who may be about to close the C client.
+        if (isClientClosing && isLostToClose()) {
+            prepareClose(dispatcher.closer);
         }
-        if (reason.compareAndSet(0, code == ErrorCode.BAD_HANDLE ? ErrorCode.SESSION_CLOSED : code)) {
+        if (isFirst) {
             if (code != RELEASED && !workers.isEmpty()) {
-                interrupts.submit(interruption);
+                dispatcher.interrupts.submit(interruption);
             }
             onEnd();
             onWanted();
         }
+    }
+
+    /** Releases the hold if only the closer uses it. Otherwise it passes on when its work has let go. */
+    private void prepareClose(Thread closer) {
+        Thread only = user.get();
+        boolean isUsersWorkOver = only != null && !hasSeveralUsers && (only == closer || !only.isAlive());
+        if (isUsersWorkOver && workers.isEmpty() && !hasFutureWork) {
+            Native.release(handle, 0);
+            return;
+        }
+        Native.outlastClose(handle);
+        if (workers.hasOtherThan(closer)) {
+            dispatcher.stoppingWork.incrementAndGet();
+            if (!awaited.compareAndSet(UNAWAITED, AWAITED)) {
+                dispatcher.stoppingWork.decrementAndGet();
+            }
+        }
+    }
+
+    /** Ends the interrupts of the calling thread, whose work goes on in a future. */
+    void leaveToFuture() {
+        hasFutureWork = true;
+        workers.removeCurrentThread();
     }
 
     /** Arranges for a loss to interrupt the calling thread. */

@@ -4,7 +4,6 @@ import java.nio.CharBuffer;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.function.Supplier;
 
@@ -61,7 +60,10 @@ public final class Lock extends Hold implements AutoCloseable {
 
     /**
      * Like {@link #run}, for work that has a result. If the lock was lost, the result is dropped.
-     * The lock does not wait for a future that the work returns; an unfinished one is logged.
+     *
+     * <p>If the work returns an unfinished future, this returns at once, and the lock is closed when
+     * that future completes. A loss cancels it. In place of a plain {@link CompletableFuture} you get
+     * another one, which fails with {@link LockLostException} then. Cancelling that one frees no lock.
      *
      * @param <R> the type of the result
      * @param <X> the work's checked exception
@@ -201,7 +203,7 @@ public final class Lock extends Hold implements AutoCloseable {
     @Override
     public void close() {
         if (markClosed()) {
-            finish(isLost() ? Native.abandon(handle) : client.release(handle));
+            finish(mustAbandon() ? Native.abandon(handle) : client.release(handle));
         }
     }
 
@@ -230,7 +232,7 @@ public final class Lock extends Hold implements AutoCloseable {
     /** Leaves the queue, or releases a lock that never reached the user. Does not block. */
     void discard() {
         Native.release(handle, 0);
-        cleanUp.run();
+        cleanUp();
     }
 
     @Override
@@ -266,48 +268,59 @@ public final class Lock extends Hold implements AutoCloseable {
     /** Takes one kind of work. Wrapping it in the other could run out of heap, and leak the lock. */
     private <R, X extends Exception> R perform(Work<? super Lock, X> work,
             Computation<R, X> computation) throws X, InterruptedException {
-        try (Lock lock = this) {
-            try {
-                lock.interruptOnLoss().check();
-                if (computation != null) {
-                    return warnIfUnfinished(computation.compute(lock));
-                }
-                work.run(lock);
-                return null;
-            } catch (Throwable e) {
-                boolean wasLost = isLost();
-                if (wasLost || wasCutShort(e)) {
-                    abandon();
-                }
-                if (!wasLost || e instanceof Error || e instanceof LockLostException) {
-                    throw e;
-                }
-                LockLostException lost = lost();
-                lost.addSuppressed(e);
-                throw lost;
+        R result;
+        try {
+            result = work(work, computation);
+            if (FutureWork.isUnfinished(result)) {
+                check();
+                return FutureWork.follow(this, result);
+            }
+        } catch (Throwable e) {
+            try (Lock lock = this) {
+                lock.explain(e);
+                throw e;
             }
         }
-    }
-
-    private <R> R warnIfUnfinished(R result) {
-        // The future of a minimal stage throws if it is asked directly.
-        Object work = result instanceof CompletableFuture<?> stage ? stage.toCompletableFuture() : result;
-        if (work instanceof Future<?> future && !future.isDone()) {
-            System.getLogger(Lock.class.getName()).log(System.Logger.Level.WARNING,
-                    "the work under {0} has returned an unfinished future, which goes on without "
-                            + "the lock; wait for the future inside the work", this);
-        }
+        close();
         return result;
     }
 
+    private <R, X extends Exception> R work(Work<? super Lock, X> work, Computation<R, X> computation)
+            throws X, InterruptedException {
+        interruptOnLoss().check();
+        if (computation != null) {
+            return computation.compute(this);
+        }
+        work.run(this);
+        return null;
+    }
+
+    /** Abandons the lock if the work had no orderly end. Throws if a loss is what made it fail. */
+    private void explain(Throwable failure) {
+        boolean wasLost = isLost();
+        if (wasLost || wasCutShort(failure)) {
+            abandon();
+        }
+        if (wasLost && !(failure instanceof Error || failure instanceof LockLostException)) {
+            LockLostException lost = lost();
+            lost.addSuppressed(failure);
+            throw lost;
+        }
+    }
+
+    /** After a close of the client, a release does the same, and waits for the confirmation. */
+    private boolean mustAbandon() {
+        return isLost() && !isLostToClose();
+    }
+
     private Void release(long timeoutMillis) {
-        finish(isLost() ? Native.abandon(handle) : Native.release(handle, timeoutMillis));
+        finish(mustAbandon() ? Native.abandon(handle) : Native.release(handle, timeoutMillis));
         return null;
     }
 
     /** Takes the result of the release. */
     private void finish(int code) {
-        cleanUp.run();
+        cleanUp();
         if (isLost()) {
             throw lost();
         }

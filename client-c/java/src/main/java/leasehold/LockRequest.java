@@ -17,6 +17,9 @@ import java.util.function.Consumer;
  * }</pre>
  */
 public final class LockRequest {
+    /** For this long after its limit, a request may still take a key that is free. */
+    private static final long OVERTIME_MILLIS = 1000;
+
     /** Null if the request comes from a pending client, which supplies it for each acquisition. */
     final Client client;
     final String key;
@@ -199,7 +202,11 @@ public final class LockRequest {
     long begin(long startNanos, Id receiver) {
         long wait = options.waitMillis;
         if (wait > 0) {
-            wait = Math.max(1, wait - (System.nanoTime() - startNanos) / 1_000_000);
+            wait -= (System.nanoTime() - startNanos) / 1_000_000;
+            if (wait < -OVERTIME_MILLIS) {
+                throw Failure.of(ErrorCode.TIMED_OUT).toException(key);
+            }
+            wait = Math.max(1, wait);
         }
         return Native.begin(client.pool, encodedKey, wait, options.isShared, options.permits,
                 options.capacity, options.value, options.lockDelayMillis, options.minHoldMillis,

@@ -47,6 +47,8 @@ final class Native {
 
     static native long remainingNanos(long lock);
 
+    static native void outlastClose(long lock);
+
     static native void progress(long lock);
 
     static native long token(long lock);

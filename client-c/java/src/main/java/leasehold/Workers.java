@@ -19,8 +19,33 @@ final class Workers {
         }
     }
 
+    /** Also takes back its interrupt. */
+    synchronized void removeCurrentThread() {
+        Worker own = findCurrentThread();
+        if (own == null) {
+            return;
+        }
+        if (own.wasInterrupted) {
+            Thread.interrupted();
+        }
+        if (first == own) {
+            first = own.next;
+        }
+        for (Worker worker = first; worker != null; worker = worker.next) {
+            if (worker.next == own) {
+                worker.next = own.next;
+            }
+        }
+    }
+
     boolean isEmpty() {
         return first == null;
+    }
+
+    /** Takes no lock, because the dispatcher may call it. */
+    boolean hasOtherThan(Thread thread) {
+        Worker only = first;
+        return only != null && (only.thread != thread || only.next != null);
     }
 
     /** Interrupts each thread at most once. */

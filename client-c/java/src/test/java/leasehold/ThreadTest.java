@@ -2,6 +2,8 @@ package leasehold;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
@@ -14,11 +16,11 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
-import java.util.logging.Logger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledForJreRange;
@@ -193,18 +195,35 @@ final class ThreadTest extends Fixture {
     }
 
     @Test
-    void warnsOfWorkThatGoesOnInAFuture() throws Exception {
-        var warnings = new ArrayList<String>();
-        Logger log = Logger.getLogger(Lock.class.getName());
-        log.setFilter(entry -> !warnings.add(entry.getMessage()));
-        try {
-            client.lock(key).call(lock -> CompletableFuture.completedStage("done"));
-            assertEquals(List.of(), warnings);
-            client.lock(key).call(lock -> new CompletableFuture<String>());
-            assertTrue(warnings.get(0).contains("unfinished future"));
-        } finally {
-            log.setFilter(null);
-        }
+    void keepsTheLockUntilTheFutureOfItsWorkCompletes() throws Exception {
+        client.lock(key).call(lock -> CompletableFuture.completedStage("done"));
+        var work = new CompletableFuture<String>();
+        client.lock(key).call(lock -> work).cancel(true);
+        assertTrue(other.request(key).tryAcquire().isEmpty());
+        work.complete("done");
+
+        var task = new FutureTask<>(() -> "done");
+        assertSame(task, client.lock(key).call(lock -> task));
+        assertTrue(other.request(key).tryAcquire().isEmpty());
+        task.run();
+
+        var last = new CompletableFuture<String>();
+        var outcome = client.lock(key).call(lock -> last.minimalCompletionStage());
+        last.complete("done");
+        assertEquals("done", outcome.toCompletableFuture().get());
+        other.request(key).tryAcquire().orElseThrow().close();
+    }
+
+    @Test
+    void failsTheFutureOfWorkThatLosesItsLock() throws Exception {
+        Lock lock = client.lock(key);
+        var work = new CompletableFuture<String>();
+        var outcome = lock.call(held -> work);
+        lock.end(ErrorCode.EXPIRED);
+        assertInstanceOf(LockLostException.class, outcome.handle((value, e) -> e).get());
+        assertFalse(Thread.interrupted());
+        other.lock(key).close();
+        assertTrue(work.isCancelled());
     }
 
     @Test

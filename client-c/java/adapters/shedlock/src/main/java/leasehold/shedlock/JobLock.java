@@ -11,14 +11,15 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import leasehold.Lock;
 import leasehold.LockLostException;
 import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * The lock of a running job. Any thread may use it. The end of {@code lockAtMostFor} counts as a
- * loss.
+ * The lock of a running job. Any thread may use it. A loss interrupts the job's thread, and the end
+ * of {@code lockAtMostFor} counts as one.
  *
  * <pre>{@code
  * JobLock lock = JobLock.current();
@@ -35,7 +36,12 @@ public final class JobLock {
     private final Jobs jobs;
     private final Lock hold;
     private final CompletableFuture<Void> lost = new CompletableFuture<>();
+    private final Thread worker = Thread.currentThread();
+    /** Only then is it certain that the thread still runs the job when {@code lockAtMostFor} ends. */
+    private final boolean isRunByShedLock = StackWalker.getInstance().walk(frames -> frames
+            .anyMatch(frame -> frame.getClassName().equals(DefaultLockingTaskExecutor.class.getName())));
     private volatile boolean isUnlocked;
+    private boolean hasInterrupted;
 
     private JobLock(Jobs jobs, Lock hold) {
         this.jobs = jobs;
@@ -107,6 +113,25 @@ public final class JobLock {
             LOG.warn("A running job has lost its lock: {}", loss.getMessage());
         }
         lost.complete(null);
+        // A program that locks by itself may leave the unlocking to lockAtMostFor.
+        if (loss != null || isRunByShedLock) {
+            interruptJob();
+        }
+    }
+
+    private synchronized void interruptJob() {
+        if (!isUnlocked) {
+            hasInterrupted = true;
+            worker.interrupt();
+        }
+    }
+
+    /** No interrupt may reach the thread's next task. */
+    private synchronized void endJob() {
+        isUnlocked = true;
+        if (hasInterrupted && Thread.currentThread() == worker) {
+            Thread.interrupted();
+        }
     }
 
     private void releaseAfter(Duration delay) {
@@ -142,7 +167,7 @@ public final class JobLock {
         @Override
         public void unlock() {
             checkUsable();
-            isUnlocked = true;
+            endJob();
             if (hold.isHeld()) {
                 lost.cancel(false);
             }

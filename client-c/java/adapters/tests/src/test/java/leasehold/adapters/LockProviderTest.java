@@ -13,6 +13,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.locks.LockSupport;
 import leasehold.LockLostException;
 import leasehold.UnavailableException;
 import leasehold.shedlock.JobLock;
@@ -157,9 +158,24 @@ class LockProviderTest extends Fixture {
     void aJobLearnsOfALossAndKeepsItsOwnException() {
         assertThrows(LockCanNotBeExtendedException.class, () -> run("a", () -> {
             node.lose(prefix + "a");
-            JobLock.current().whenLost().get();
+            JobLock.current().whenLost().join();
             LockExtender.extendActiveLock(LONG, ZERO);
         }));
+    }
+
+    @Test
+    void aLossOrTheEndOfLockAtMostForInterruptsTheJobAndNothingAfterIt() {
+        assertThrows(InterruptedException.class, () -> run("a", () -> {
+            node.lose(prefix + "a");
+            Thread.sleep(LONG.toMillis());
+        }));
+        Runnable spin = () -> {
+            while (!Thread.currentThread().isInterrupted()) {
+                LockSupport.park();
+            }
+        };
+        new DefaultLockingTaskExecutor(provider).executeWithLock(spin, job("b", Duration.ofMillis(200), ZERO));
+        assertFalse(Thread.interrupted());
     }
 
     @Test

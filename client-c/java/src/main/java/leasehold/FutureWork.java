@@ -1,0 +1,73 @@
+package leasehold;
+
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+
+/** Keeps the lock of {@link Lock#call} until the future that the work has returned is complete. */
+final class FutureWork {
+    private FutureWork() {}
+
+    static boolean isUnfinished(Object result) {
+        return asFuture(result) instanceof Future<?> future && !future.isDone();
+    }
+
+    /** Returns what the caller gets in place of the result. */
+    static <R> R follow(Lock lock, R result) {
+        lock.leaveToFuture();
+        Future<?> work = (Future<?>) asFuture(result);
+        if (!(work instanceof CompletableFuture<?> stage)) {
+            lock.whenLost().thenRun(() -> work.cancel(true));
+            Threads.daemon("leasehold-future", () -> await(lock, work)).start();
+            return result;
+        }
+        // A caller that cancels a future does not stop its work, so the lock follows another one.
+        var outcome = new CompletableFuture<Object>();
+        lock.whenLost().thenAccept(loss -> {
+            outcome.completeExceptionally(loss);
+            stage.cancel(true);
+        });
+        stage.whenComplete((value, failure) -> end(lock, failure).whenComplete((none, loss) -> {
+            if (loss == null && failure == null) {
+                outcome.complete(value);
+            } else {
+                outcome.completeExceptionally(loss == null ? failure : loss);
+            }
+        }));
+        // No program can name the JDK's own subclasses, so it expects none of them.
+        boolean isPlain = result.getClass().getClassLoader() == null || result instanceof AsyncCall;
+        @SuppressWarnings("unchecked")
+        R returned = isPlain ? (R) outcome : result;
+        return returned;
+    }
+
+    /** The future of a minimal stage throws if it is asked directly. */
+    private static Object asFuture(Object result) {
+        return result instanceof CompletionStage<?> stage ? stage.toCompletableFuture() : result;
+    }
+
+    private static void await(Lock lock, Future<?> work) {
+        try {
+            work.get();
+            end(lock, null);
+        } catch (ExecutionException e) {
+            end(lock, e.getCause());
+        } catch (CancellationException | InterruptedException e) {
+            end(lock, e);
+        }
+    }
+
+    private static CompletableFuture<Void> end(Lock lock, Throwable failure) {
+        boolean wasCancelled = failure instanceof CancellationException;
+        if (wasCancelled && lock.isLostToClose()) {
+            // Cancelled work may still be in a step for which it was promised time. The lock expires.
+            return CompletableFuture.failedFuture(lock.lost());
+        }
+        if (!lock.isLost() && (wasCancelled || failure != null && Hold.wasCutShort(failure))) {
+            lock.abandon();
+        }
+        return lock.closeAsync();
+    }
+}
