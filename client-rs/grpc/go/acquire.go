@@ -138,6 +138,10 @@ func (a *acquisition) await(ctx context.Context, g *gateway) (*Lock, error) {
 			failed <- err
 			return
 		}
+		if ended(ctx) { // a select would choose at random
+			lock.discard()
+			return
+		}
 		select {
 		case granted <- lock:
 			lock.keep()

@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -97,6 +98,10 @@ type Client struct {
 	beginClose context.CancelFunc
 	tasks      sync.WaitGroup // the goroutines that may have something to give back
 	admission  sync.Mutex     // keeps the first task from beginning during Close
+
+	unreleased      sync.WaitGroup // the locks that have outlasted Close
+	unreleasedCount atomic.Int32
+	closeOnce       sync.Once
 }
 
 // Connect returns a client as soon as one gateway has reached the cluster with the client's
@@ -147,17 +152,30 @@ func (c *Client) poll() {
 	}
 }
 
-// Close cancels the context of every held lock, releases those locks, and ends the calls in
-// progress with [ErrClosed]. Stop the work that the locks protect first; a lock whose [Client.Run]
-// has not returned is abandoned. A lock that cannot be released within 5 s is left to expire.
-// Close may be called repeatedly, and always returns nil.
+// Close cancels the context of every held lock, and ends the calls in progress with [ErrClosed].
+//
+// Work may still be in the middle of a step, so a lock passes on only when it is released, which
+// then counts as [Lock.Abandon], or when it expires. Close waits up to 5 s for the work of
+// [Client.Run] to return, and for each release. It may be called repeatedly, and always returns nil.
 func (c *Client) Close() error {
 	c.admission.Lock()
 	c.beginClose()
 	c.admission.Unlock()
 	c.tasks.Wait()
-	c.gateways.close()
+	c.closeOnce.Do(c.closeGateways)
 	return nil
+}
+
+// closeGateways keeps the connections for as long as a lock may still be released.
+func (c *Client) closeGateways() {
+	if c.unreleasedCount.Load() == 0 {
+		c.gateways.close()
+		return
+	}
+	go func() {
+		c.unreleased.Wait()
+		c.gateways.close()
+	}()
 }
 
 // beginTask makes Close wait for tasks.Done. It returns false if Close has begun.

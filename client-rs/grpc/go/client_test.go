@@ -198,9 +198,10 @@ func TestCloseEndsCallsInFlight(t *testing.T) {
 		Is(t, Receive(t, results[name]), ErrClosed)
 		Is(t, run(), ErrClosed)
 	}
-	Equal(t, f.releases.Load() > 0, true)
 	Is(t, lock.Context().Err(), context.Canceled)
+	Equal(t, f.releases.Load(), 0)
 	Is(t, lock.Release(), ErrClosed)
+	Equal(t, f.releases.Load() > 0, true)
 }
 
 func TestOnlyAFewSlowRenewalsAreRepeatedAtOnce(t *testing.T) {

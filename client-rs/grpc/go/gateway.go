@@ -33,6 +33,9 @@ type route struct {
 }
 
 func (r route) String() string {
+	if r.name.proxy != "" {
+		return fmt.Sprintf("%s (through the proxy %s)", r.name.text, r.name.proxy)
+	}
 	if r.address == r.name.hostPort() {
 		return r.name.text
 	}

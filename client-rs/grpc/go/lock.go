@@ -26,6 +26,8 @@ type Lock struct {
 
 	minHoldEnd  time.Duration // on the client's clock
 	releaseOnce func() error
+	released     context.Context // cancelled when the release has ended
+	noteReleased context.CancelFunc
 	isWorking   atomic.Bool   // Run has begun its work
 	proclaiming chan struct{} // full during Proclaim
 
@@ -38,6 +40,7 @@ type Lock struct {
 func newLock(ctx context.Context, c *Client, w *want, grant *pb.Grant, sent time.Duration) *Lock {
 	l := &Lock{client: c, want: w, grant: func() *pb.Grant { return grant }, began: time.Now()}
 	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	l.released, l.noteReleased = context.WithCancel(context.Background())
 	l.releaseOnce, l.proclaiming = sync.OnceValue(l.release), make(chan struct{}, 1)
 	l.validity.Store(l.newValidity(sent, grant.ValidFor))
 	if w.hasMinHold {

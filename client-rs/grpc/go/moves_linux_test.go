@@ -266,6 +266,12 @@ func TestNoProxyIsDecidedByTheName(t *testing.T) {
 	open(t, Config{Gateways: []string{s.address()}})
 }
 
+func TestAFailureBehindAProxyNamesIt(t *testing.T) {
+	err := ErrorOf(Connect(ctx, Config{Gateways: []string{"nowhere.proxied.test:7450"}}))
+	Fails(t, err, "unreachable", "through the proxy 127.0.0.1:")
+	Fails(t, err, "unreachable", "NO_PROXY")
+}
+
 func TestEveryFormOfAnAddressWorks(t *testing.T) {
 	gateway := startNode(t).Config().Gateways[0]
 	_, port, _ := net.SplitHostPort(gateway)

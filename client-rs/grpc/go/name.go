@@ -24,6 +24,7 @@ const (
 type name struct {
 	text, host, port string
 	proxied          bool // the proxy looks the host up
+	proxy            string // its address, without credentials
 
 	settled     context.Context // ends with the first look-up
 	settle      func()
@@ -43,6 +44,9 @@ func parseName(text string) (*name, error) {
 	}
 	proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: n.hostPort()}})
 	n.proxied = proxy != nil || err != nil // gRPC reports the error
+	if proxy != nil {
+		n.proxy = proxy.Host
+	}
 	n.settled, n.settle = context.WithCancel(context.Background())
 	if !n.needsLookUps() {
 		n.settle()

@@ -65,7 +65,10 @@ func (c *Client) explain(failures []*Error) *Error {
 		reasons = append(reasons, e.Message)
 		isPuzzling = isPuzzling || !e.answered && !plainCause.MatchString(e.Message)
 	}
-	if isPuzzling && !failure.answered {
+	isProxied := slices.ContainsFunc(c.gateways.names, func(n *name) bool { return n.proxied })
+	if isProxied && !failure.answered {
+		reasons = append(reasons, "HTTPS_PROXY selects a proxy: to connect directly, add the host to NO_PROXY")
+	} else if isPuzzling && !failure.answered {
 		reasons = append(reasons, "the address must be that of a gateway (leasehold-grpc), not of a node")
 		if c.config.TLS == nil {
 			reasons = append(reasons, "if the gateway uses TLS, set Config.TLS")

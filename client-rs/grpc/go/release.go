@@ -29,6 +29,7 @@ func (l *Lock) Abandon() error {
 
 // release also asks the cluster to release a lost lock, which may still block its key.
 func (l *Lock) release() error {
+	defer l.noteReleased()
 	l.end(newError(ErrReleased, "not_owner", "%v was released", l))
 	cause, keepUntil := l.Err().(*Error), l.minHoldEnd
 	if delay := l.want.lockDelay; delay > 0 && (cause.interrupts || cause.kind == ErrLost) {
@@ -88,11 +89,32 @@ func (l *Lock) keep() {
 	case <-l.ctx.Done():
 	case <-l.client.open.Done():
 		closed := errClosed()
-		closed.interrupts = l.isWorking.Load()
+		closed.interrupts = true
 		l.end(closed)
 	}
-	// Close waits for this release. A lost lock stays taken, so that its work has time to stop.
-	if !errors.Is(l.Err(), ErrLost) {
-		l.Release()
+	switch err := l.Err(); {
+	case errors.Is(err, ErrClosed):
+		l.outlastClose()
+	case errors.Is(err, ErrReleased):
+		l.Release() // Close waits for it. A lost lock stays taken, so that its work has time to stop.
 	}
+}
+
+// outlastClose leaves the release to the lock's work. It returns when Close need not wait any longer.
+func (l *Lock) outlastClose() {
+	c := l.client
+	valid, stop := context.WithTimeout(l.released, l.validity.Load().endAt-c.now())
+	if l.isWorking.Load() {
+		sleep(valid, answerTimeout)
+	}
+	if valid.Err() != nil {
+		stop()
+		return
+	}
+	c.unreleased.Add(1)
+	c.unreleasedCount.Add(1)
+	context.AfterFunc(valid, func() {
+		stop()
+		c.unreleased.Done()
+	})
 }
