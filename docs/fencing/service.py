@@ -14,7 +14,7 @@ import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 TABLES = """
-CREATE TABLE IF NOT EXISTS documents (name TEXT PRIMARY KEY, text BLOB, fence INTEGER);
+CREATE TABLE IF NOT EXISTS documents (name TEXT PRIMARY KEY, text BLOB, fence BIGINT);
 CREATE TABLE IF NOT EXISTS payments (key TEXT PRIMARY KEY, amount BLOB);
 """
 # Changes nothing if a later holder was here.
@@ -61,7 +61,11 @@ class Service(BaseHTTPRequestHandler):
         return None
 
     def body(self):
-        return self.rfile.read(int(self.headers["Content-Length"]))
+        length = int(self.headers["Content-Length"])
+        body = self.rfile.read(length)
+        if len(body) < length:
+            raise ConnectionAbortedError("the writer has gone before the end of its request")
+        return body
 
     def database(self):
         return sqlite3.connect(sys.argv[2], timeout=30)

@@ -8,5 +8,6 @@ mod page;
 mod postgresql;
 mod scripts;
 mod services;
+mod successors;
 mod support;
 mod table;

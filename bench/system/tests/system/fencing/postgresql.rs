@@ -1,7 +1,7 @@
 //! The recipes for Postgres, on a server of the test's own.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster};
 use crate::fencing::table::{self, Answer, Holder, Store};
 use leasehold_harness::pipe::Pipe;
 
+pub(crate) const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 const WRITERS: usize = 200;
 /// For root, who may not run Postgres.
 const NOBODY: u32 = 65_534;
@@ -81,16 +82,16 @@ impl Postgres {
         self.dir.path().to_str().expect("UTF-8")
     }
 
-    fn connect(&self) -> Child {
+    fn psql(&self, role: &str) -> Command {
         let mut psql = Command::new(self.programs.join("psql"));
-        psql.args(["-XqtA", "-U", "postgres", "-h", self.socket_dir()]);
+        psql.args(["-XqtA", "-U", role, "-d", "postgres", "-h", self.socket_dir()]);
         psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        psql.spawn().expect("it runs")
+        psql
     }
 
     /// Runs SQL in one connection. A statement that fails does not end it.
     fn run(&self, sql: &str) -> Output {
-        let mut psql = self.connect();
+        let mut psql = self.psql("postgres").spawn().expect("it runs");
         let mut input = psql.stdin.take().expect("piped");
         let sql = sql.to_owned();
         let writes = std::thread::spawn(move || input.write_all(sql.as_bytes()));
@@ -100,14 +101,12 @@ impl Postgres {
         output
     }
 
-    /// Runs SQL that prints one empty line, and leaves its connection open.
-    fn pause_after(&self, sql: &str) -> Child {
-        let mut psql = self.connect();
-        writeln!(psql.stdin.as_mut().expect("piped"), "{sql}").expect("it reads");
-        let mut line = String::new();
-        BufReader::new(psql.stdout.as_mut().expect("piped")).read_line(&mut line).expect("text");
-        assert_eq!(line, "\n", "the function returns nothing");
-        psql
+    /// Opens a connection that stays open.
+    pub(crate) fn session(&self, role: &str) -> Session {
+        let mut psql = self.psql(role);
+        let (output, both) = std::io::pipe().expect("a pipe");
+        psql.stdout(both.try_clone().expect("a descriptor")).stderr(both);
+        Session { psql: psql.spawn().expect("it runs"), output: BufReader::new(output) }
     }
 
     /// Returns what a query gives.
@@ -123,6 +122,45 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         let _ = self.server.signal(Signal::QUIT);
         let _ = self.server.wait(Duration::from_secs(10));
+    }
+}
+
+/// One connection.
+pub(crate) struct Session {
+    psql: Child,
+    output: BufReader<PipeReader>,
+}
+
+impl Session {
+    /// Sends a line, and does not wait.
+    pub(crate) fn send(&mut self, line: &str) {
+        // If the server has ended the connection, the output ends too.
+        let _ = writeln!(self.psql.stdin.as_mut().expect("piped"), "{line}");
+    }
+
+    /// Waits for all that was sent. Returns what it printed, as an error if a statement has failed.
+    pub(crate) fn finish(&mut self) -> Result<String, String> {
+        self.send("\\echo finished");
+        let mut text = String::new();
+        for line in self.output.by_ref().lines().map_while(Result::ok) {
+            if line == "finished" {
+                return if text.contains("ERROR") { Err(text) } else { Ok(text) };
+            }
+            text.push_str(&line);
+        }
+        Err(text)
+    }
+
+    pub(crate) fn run(&mut self, sql: &str) -> Result<String, String> {
+        self.send(sql);
+        self.finish()
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let _ = self.psql.kill();
+        let _ = self.psql.wait();
     }
 }
 
@@ -240,34 +278,20 @@ fn a_column_fences() {
 }
 
 #[test]
-fn open_transactions_of_readers_keep_only_the_next_writer_waiting() {
+fn readers_run_together_until_a_writer_ends_their_transactions() {
     let _slot = beside_others();
     let Some(postgres) = Postgres::start() else { return };
-    // A statement that has to wait for a lock fails.
-    postgres.ask("ALTER DATABASE postgres SET lock_timeout = '100ms'");
-    for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+    for level in LEVELS {
         let fence = |token: u64, floor: u64| format!("SELECT fence('{level}', {token}, {floor});");
         let begin = |token| format!("BEGIN ISOLATION LEVEL {level}; {}", fence(token, 10));
         postgres.ask(&fence(11, 10));
-        let mut open = postgres.pause_after(&begin(11));
-        postgres.ask(&format!("{} {} COMMIT;", fence(12, 10), begin(12)));
-        let writer = postgres.run(&fence(13, 13)).text();
-        assert!(writer.contains("lock timeout"), "{level}: {writer}");
-        writeln!(open.stdin.take().expect("piped"), "COMMIT;").expect("it reads");
-        assert_eq!(open.wait_with_output().expect("it ends").text(), "", "{level}");
+        let [mut first, mut second] = [11, 12].map(|token| {
+            let mut reader = postgres.session("postgres");
+            assert_eq!(reader.run(&begin(token)), Ok(String::new()), "{level}");
+            reader
+        });
+        assert_eq!(first.run("COMMIT;"), Ok(String::new()), "{level}");
         postgres.ask(&fence(13, 13));
+        assert!(second.run("COMMIT;").is_err(), "{level}");
     }
-}
-
-/// A writer that is paused in the middle of its transaction has locked the fence.
-#[test]
-fn an_open_transaction_does_not_keep_the_successor_waiting() {
-    let _slot = beside_others();
-    let Some(postgres) = Postgres::start() else { return };
-    postgres.ask("ALTER DATABASE postgres SET idle_in_transaction_session_timeout = '1s'");
-    let mut paused = postgres.pause_after("BEGIN; SELECT fence('accounts/42', 41);");
-    postgres.ask("SELECT fence('accounts/42', 42)");
-    writeln!(paused.stdin.take().expect("piped"), "COMMIT;").expect("it reads");
-    let ended = paused.wait_with_output().expect("it ends").text();
-    assert!(ended.contains("idle-in-transaction timeout"), "{ended}");
 }
