@@ -16,7 +16,7 @@ import leasehold
 TABLES = """
 CREATE TABLE IF NOT EXISTS customers (name TEXT PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS invoices (night TEXT, customer TEXT, PRIMARY KEY (night, customer));
-CREATE TABLE IF NOT EXISTS fence (job TEXT PRIMARY KEY, token INTEGER);
+CREATE TABLE IF NOT EXISTS fence (job TEXT PRIMARY KEY, token BIGINT);
 INSERT OR IGNORE INTO fence VALUES ('nightly', 0);
 """
 

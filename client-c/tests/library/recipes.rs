@@ -93,7 +93,7 @@ impl Drop for Terminal {
 fn pages_quote_tested_files() {
     let pages: [(&str, &[&str]); 4] = [
         ("cron-job", &["docs/recipes/nightly.sh", "docs/recipes/nightly.py"]),
-        ("limited-workers", &["docs/recipes/worker.sh", "docs/recipes/worker.py"]),
+        ("limited-workers", &["docs/recipes/worker.sh"]),
         ("deployments", &["docs/recipes/deploy.sh"]),
         ("kept-locks", &["client-rs/examples/accounts.rs"]),
     ];

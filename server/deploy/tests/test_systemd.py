@@ -79,6 +79,10 @@ class Recipes(WithPodman):
             self.on(stopped, "systemctl start scheduler")
         leader, standby = self.await_leader(among=[standby])
 
+        switch_over = f". prod/clients/reports/env; leasehold request-release reports/scheduler --to {standby} --wait"
+        until("it is switched over", lambda: f"{standby} (lease" in self.on(NODE, switch_over, code=None))
+        leader, standby = self.await_leader(among=[standby])
+
         self.stop_node()
         until("the lock is lost", lambda: "status=121" in self.journal(leader, "scheduler"))
         self.start_node()
@@ -104,7 +108,7 @@ class Recipes(WithPodman):
         self.assertIn("Watchdog timeout", self.journal(leader, "scheduler"))
 
     def test_a_guarded_program_finds_its_watchdog(self):
-        start = "WATCHDOG_PID=$$$$ LISTEN_PID=$$$$ exec /usr/local/bin/scheduler"
+        start = "unset LISTEN_PIDFDID; WATCHDOG_PID=$$$$ LISTEN_PID=$$$$ exec /usr/local/bin/scheduler"
         settings = ["Type=notify", "WatchdogSec=5", "NotifyAccess=all", "User=reports"]
         command = f"ExecStart=leasehold guard -- sh -ec 'systemd-notify --ready; {start}'"
         host = HOSTS[0]
@@ -119,7 +123,7 @@ class Recipes(WithPodman):
         self.stop_node()
         for host in HOSTS:
             self.write(host, f"{UNITS}/nightly.service", service)
-            self.write(host, f"{UNITS}/nightly.timer", timer.replace("OnCalendar=03:00", "OnActiveSec=0"))
+            self.write(host, f"{UNITS}/nightly.timer", timer.replace("OnCalendar=03:00 UTC", "OnActiveSec=0"))
             self.on(host, "systemctl enable --now nightly.timer")
         for host in HOSTS:
             until("it starts", lambda h=host: self.show(h, "nightly", "ActiveState") == "activating")

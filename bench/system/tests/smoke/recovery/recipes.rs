@@ -36,7 +36,13 @@ const fn job(name: &'static str, start: Start, script: &'static str) -> Recipe {
 }
 
 const fn worker(name: &'static str) -> Recipe {
-    let script = r#"feed 0.5 | python3 "$RECIPES/worker.py" sh -c 'sleep $0; echo worked'"#;
+    let script = r#"feed 0.5 | python3 -c "
+import leasehold, sys, time
+with leasehold.connect() as client:
+    for line in sys.stdin:
+        with client.permits('workers/images', of=3, patient=True):
+            time.sleep(float(line))
+            print('worked', flush=True)""#;
     service(name, script, "worked")
 }
 
@@ -63,10 +69,10 @@ pub(super) const RECIPES: &[Recipe] = &[
     CONSUMER,
     job("checkpoints of the stream consumer", Start::After, CHECKPOINTS),
     service("group run", GROUP, "worked"),
-    worker("worker.py 1"),
-    worker("worker.py 2"),
-    worker("worker.py 3"),
-    worker("worker.py 4"),
+    worker("permits in Python 1"),
+    worker("permits in Python 2"),
+    worker("permits in Python 3"),
+    worker("permits in Python 4"),
     job("worker.sh", Start::After, r#"sh "$RECIPES/worker.sh" echo worked"#),
     service("kept locks 1", KEPT, "account 7"),
     service("kept locks 2", KEPT, "account 7"),
