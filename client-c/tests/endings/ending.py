@@ -43,7 +43,7 @@ with contextlib.suppress(KeyboardInterrupt, asyncio.CancelledError), connection 
     worker = threading.Thread(target=work, args=[request])
     worker.start()
     begun.wait()
-    if ending.startswith("Signal"):
-        time.sleep(600)
+    while ending.startswith("Signal"):
+        time.sleep(0.1)  # Python misses a signal that comes just before a sleep.
     if ending != "Close":
         worker.join()

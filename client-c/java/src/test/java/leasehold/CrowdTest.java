@@ -38,7 +38,7 @@ final class CrowdTest extends Fixture {
     void waitsForManyKeysOfOneShard() throws Exception {
         var keys = IntStream.range(0, THREADS).mapToObj(i -> "{crowd}/" + i).toList();
         for (var held : keys.stream().map(other::lockAsync).toList()) {
-            held.get();
+            held.get().check();
         }
         var waiters = keys.stream().map(it -> start(() -> client.lock(it))).toList();
         awaitAllParked(waiters);
