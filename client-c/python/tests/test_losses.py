@@ -102,7 +102,7 @@ class Losses(unittest.IsolatedAsyncioTestCase):
         # Only from Python 3.14 on may they name what does not exist.
         annotation = "Missing" if sys.version_info >= (3, 14) else "'Missing'"
         names = {}
-        exec(f"def step_down(lock: {annotation}): pass", names)
+        exec(f"def step_down(lock: {annotation}): pass", names)  # noqa: S102
         self.assertEqual(self.client.lock("job", on_lost=names["step_down"]).key, "job")
 
     async def test_callbacks_may_be_coroutines(self):

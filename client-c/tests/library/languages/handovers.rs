@@ -9,9 +9,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold::blocking::Client;
+use leasehold_harness::clock::now_ns;
 use leasehold_harness::languages::{go, java};
 use leasehold_harness::process::{Process, binary, tool};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -120,7 +121,7 @@ fn run(
     }
     let pid = Pid::from_raw(process.pid().cast_signed()).expect("not 0");
     let session = rival.session(LONG_TTL).expect("in range");
-    let mut stopped_at = Instant::now();
+    let mut stopped_ns = now_ns();
     match ending {
         Ending::SignalToProcess => kill_process(pid, Signal::INT).expect("it runs"),
         Ending::SignalToGroup => kill_process_group(pid, Signal::INT).expect("it runs"),
@@ -134,12 +135,12 @@ fn run(
         if refusal.is_none_or(|error| error.code() != leasehold::error::ErrorCode::HELD) {
             return Err("the lock has ended under running work".to_owned());
         }
-        stopped_at = Instant::now();
+        stopped_ns = now_ns();
         writeln!(input).map_err(|_| "the work was cut short")?;
     }
     let taken = session.lock(key).wait(WAIT).acquire();
     drop(taken.map_err(|error| format!("the key stays taken: {error}"))?);
-    if then == Then::Delayed && stopped_at.elapsed() < delay {
+    if then == Then::Delayed && Duration::from_nanos(now_ns() - stopped_ns) < delay {
         return Err("no lock-delay has followed".to_owned());
     }
     Ok(())

@@ -133,14 +133,22 @@ fn a_waiter_that_is_paused_past_its_limit_gives_the_grant_back() {
     let cases = [("patient", "wait=8000"), ("impatient", "wait=8000 patient=0")];
     let cases = cases.map(|(name, options)| Case::with_ttl(&scene, name, options, LONG_TTL));
     let keys: Vec<_> = cases.iter().flat_map(Case::keys).map(str::to_owned).collect();
-    keys.iter().for_each(|key| _ = rival.lock(key));
+    for key in &keys {
+        rival.lock(key);
+    }
     let cases = cases.map(|case| case.enqueue(rival));
     let paused = scene.pause_programs();
     std::thread::sleep(LIMIT);
-    keys.iter().for_each(|key| rival.release(key));
+    for key in &keys {
+        rival.release(key);
+    }
     drop(paused);
-    cases.iter().for_each(|case| case.gives(&["taken", "deadline"]));
-    keys.iter().for_each(|key| rival.await_free(key));
+    for case in &cases {
+        case.gives(&["taken", "deadline"]);
+    }
+    for key in &keys {
+        rival.await_free(key);
+    }
 }
 
 fn in_an_outage(dead: &[u64]) {
