@@ -8,9 +8,9 @@ set -eu
 RESULT=$1/$(date +%F)
 export RESULT
 shift
-exec leasehold lock jobs/nightly --wait 6h -- sh -eu -c '
+exec leasehold lock jobs/nightly --wait 6h -- bash -euo pipefail -c '
     if [ -e "$RESULT" ]; then exit; fi          # another machine has done it
-    "$@" > "$RESULT.$LEASEHOLD_TOKEN"
+    "$@" | cat > "$RESULT.$LEASEHOLD_TOKEN"     # waits for all processes that write
     ln "$RESULT.$LEASEHOLD_TOKEN" "$RESULT"     # fails if there is a result by now
     rm "$RESULT.$LEASEHOLD_TOKEN"
 ' nightly "$@"

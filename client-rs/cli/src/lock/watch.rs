@@ -6,7 +6,7 @@
 //! | the validity is about to end | TERM for the whole tree |
 //! | a partition moves | TERM for the whole tree, and KILL after the grace |
 //! | the validity ends, or the supervisor dies | KILL for the whole tree |
-//! | the command exits by itself | the work goes on until the rest has ended, daemons aside |
+//! | the command exits with 0 by itself | the work goes on until the rest has ended, daemons aside |
 //! | the command ends in another way | TERM for the rest, and KILL after the grace |
 //!
 //! Daemons are spared only if the command exits by itself, and nobody has asked it to stop. Except for
@@ -61,7 +61,7 @@ enum Part {
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     Running,
-    /// The command has exited by itself, but not all that it has started. The user is told at this time.
+    /// The command has succeeded, but not all that it has started. The user is told at this time.
     Lingering {
         tell_ns: Option<u64>,
     },
@@ -265,11 +265,12 @@ impl Watch {
                 self.sweep(patience).await;
                 Duration::ZERO
             }
-            Phase::Sweeping if !self.ends_daemons() || self.rest(true).is_empty() => {
+            Phase::Sweeping if self.rest(self.ends_daemons()).is_empty() => {
                 return self.ended(&[]);
             }
             // The last process of the whole tree is a child, whose end is an event.
-            Phase::Sweeping => left,
+            Phase::Sweeping if self.ends_daemons() => left,
+            Phase::Sweeping => LOOK_AT_REST,
         };
         Progress::Again(pause.min(grace_left).min(left_until(calm_ns)))
     }
@@ -327,10 +328,15 @@ impl Watch {
         self.phase = Phase::Lingering { tell_ns: tell_ns.filter(|_| !is_due) };
     }
 
-    /// Whether the command has exited by itself, and nothing asks the rest to stop.
-    fn may_finish(&self) -> bool {
+    /// Whether the command has exited, and nothing has asked it or the rest to stop.
+    fn has_exited_by_itself(&self) -> bool {
         let has_exited = self.status.is_some_and(WaitStatus::exited);
         has_exited && self.stop_signal.is_none() && self.ending == Ending::No
+    }
+
+    /// After a failure, the rest must not delay a restart or the next holder.
+    fn may_finish(&self) -> bool {
+        self.has_exited_by_itself() && self.status.map(code) == Some(0)
     }
 
     /// Returns the command's code. That is not 0 if a signal has cut short what it left behind.
@@ -460,15 +466,14 @@ impl Watch {
             }
         }
         self.reported.clear();
-        if self.ends_daemons() {
-            self.signal(Signal::TERM, &[Part::All], &self.had_term.clone());
-        }
+        let wanted = if self.ends_daemons() { Part::All } else { Part::Session };
+        self.signal(Signal::TERM, &[wanted], &self.had_term.clone());
         self.kill_ns.get_or_insert(after(self.grace));
         self.phase = Phase::Sweeping;
     }
 
     fn ends_daemons(&self) -> bool {
-        !self.spares_daemons || !self.may_finish()
+        !self.spares_daemons || !self.has_exited_by_itself()
     }
 
     fn rest(&self, with_daemons: bool) -> Vec<Member> {

@@ -113,7 +113,7 @@ fn a_command_keeps_its_exit_code_if_the_lock_ends_while_its_leftovers_are_ended(
     let (service, server) = (TimeService::idle(), TestServer::start());
     let script =
         "sh -c 'trap \"touch $0/asked\" TERM; touch $0/ready; while :; do sleep 0.1; done' $0 &
-        until [ -e $0/ready ]; do sleep 0.1; done; kill -USR1 $$";
+        until [ -e $0/ready ]; do sleep 0.1; done; exit 7";
     let dir = service.dir.path();
     let arguments = ["lock", "k", "--ttl", "10m", "--grace", "2m", "--", "sh", "-c", script];
     let mut lock = service.client(&server, &arguments);
@@ -122,7 +122,7 @@ fn a_command_keeps_its_exit_code_if_the_lock_ends_while_its_leftovers_are_ended(
     eventually("the leftover has got TERM", || dir.join("asked").exists());
     silence(&server);
     service.hold_back(10);
-    assert_eq!(lock.wait(PATIENCE).expect("it ends").code(), Some(128 + 10));
+    assert_eq!(lock.wait(PATIENCE).expect("it ends").code(), Some(7));
 }
 
 #[test]

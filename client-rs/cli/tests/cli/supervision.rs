@@ -40,6 +40,16 @@ fn neither_a_command_nor_a_wait_is_lost_to_ctrl_z() {
 }
 
 #[test]
+fn what_a_failed_command_leaves_behind_is_ended_before_the_lock_is_free() {
+    let server = TestServer::start();
+    let (_dir, script, file) = announcing("exit 3");
+    let mut lock = start(&server, &["lock", "k", "--", "sh", "-c", &script]);
+    assert_eq!(lock.wait().expect("it ends").code(), Some(3));
+    assert!(pids(&file).iter().all(|pid| !is_running(*pid)));
+    assert!(server.tokens("k").is_empty());
+}
+
+#[test]
 fn the_lock_is_kept_until_what_the_command_has_started_is_done() {
     let (server, dir) = (TestServer::start(), tempfile::tempdir().expect("a directory"));
     // Bash does not wait for such a process.
