@@ -7,11 +7,11 @@
 
 use std::cell::Cell;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 
 use tokio::task;
 
-/// A user that is never the caller and never ends: a second task, or a thread that found no free bit.
+/// A user that is never the caller and never ends: a second task, or a second thread that found no free bit.
 const UNKNOWN: u64 = 1 << 63;
 /// No work depends on the hold, whoever looks at it.
 const DISREGARDED: u64 = 1 << 62;
@@ -51,6 +51,11 @@ fn take_bit() -> u64 {
     bit
 }
 
+/// Tells living threads apart that have no bit. Never 0.
+fn own_address() -> usize {
+    OWN_BIT.with(|cell| std::ptr::from_ref(cell).addr())
+}
+
 /// Makes the calling thread no user of anything. For the library's own threads.
 pub(crate) fn exempt_this_thread() {
     OWN_BIT.set(Some(0));
@@ -59,7 +64,10 @@ pub(crate) fn exempt_this_thread() {
 /// Who closes a session or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    Thread(u64),
+    Thread {
+        bit: u64,
+        address: usize,
+    },
     Task(task::Id),
     /// It cannot be told from the other users.
     Unknown,
@@ -68,7 +76,8 @@ pub(crate) enum Caller {
 impl Caller {
     /// For a call that blocks its thread.
     pub(crate) fn blocking() -> Self {
-        task::try_id().map_or_else(|| Self::Thread(own_bit() & !UNKNOWN), Self::Task)
+        let thread = || Self::Thread { bit: own_bit() & !UNKNOWN, address: own_address() };
+        task::try_id().map_or_else(thread, Self::Task)
     }
 
     /// For async code. Only tokio tells the tasks of one thread apart.
@@ -81,6 +90,8 @@ impl Caller {
 #[derive(Debug, Default)]
 pub(crate) struct Users {
     threads: AtomicU64,
+    /// The address of the first thread without a bit, or 0. Its end is not seen.
+    further_thread: AtomicUsize,
     first_task: OnceLock<task::Id>,
 }
 
@@ -90,12 +101,24 @@ impl Users {
     pub(crate) fn add_caller(&self) {
         let bit = match (own_bit(), task::try_id()) {
             (0, _) => return,
+            (UNKNOWN, None) if self.add_further_thread() => return,
             (bit, None) => bit,
             (_, Some(task)) if self.first_task.get() == Some(&task) => return,
             (_, Some(task)) if self.first_task.set(task).is_ok() => return fence(Ordering::SeqCst),
             (_, Some(_)) => UNKNOWN,
         };
         self.add(bit);
+    }
+
+    /// Returns false if another thread is there.
+    fn add_further_thread(&self) -> bool {
+        let (own, order) = (own_address(), Ordering::SeqCst);
+        if self.further_thread.load(order) == own {
+            return true;
+        }
+        let is_first = self.further_thread.compare_exchange(0, own, order, order).is_ok();
+        fence(order);
+        is_first
     }
 
     /// Adds a user that no caller can be.
@@ -121,10 +144,13 @@ impl Users {
     pub(crate) fn has_other_than(&self, caller: Caller) -> bool {
         fence(Ordering::SeqCst);
         let threads = self.threads.load(Ordering::Relaxed) & LIVING.load(Ordering::SeqCst);
-        let own_bit = if let Caller::Thread(bit) = caller { bit } else { 0 };
+        let (own_bit, own_address) =
+            if let Caller::Thread { bit, address } = caller { (bit, address) } else { (0, 0) };
+        let has_other_thread = threads & !own_bit != 0
+            || ![0, own_address].contains(&self.further_thread.load(Ordering::SeqCst));
         let has_other_task =
             self.first_task.get().is_some_and(|task| caller != Caller::Task(*task));
-        threads & DISREGARDED == 0 && (threads & !own_bit != 0 || has_other_task)
+        threads & DISREGARDED == 0 && (has_other_thread || has_other_task)
     }
 }
 
@@ -156,6 +182,23 @@ mod tests {
         let other_user = users.has_other_than(Caller::blocking());
         // The thread of another test may have taken the bit since.
         assert!(!other_user || LIVING.load(Ordering::SeqCst) & bit != 0);
+    }
+
+    #[test]
+    fn a_thread_that_has_found_no_bit_knows_itself() {
+        let users = Users::default();
+        let is_shared = || {
+            OWN_BIT.set(Some(UNKNOWN));
+            users.add_caller();
+            users.has_other_than(Caller::blocking())
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                assert!(!is_shared());
+                assert!(thread::scope(|inner| inner.spawn(is_shared).join()).expect("it ends"));
+                assert!(is_shared());
+            });
+        });
     }
 
     #[tokio::test]
