@@ -9,8 +9,9 @@ CREATE TABLE IF NOT EXISTS fences (
 -- ones, so none can come between its check and its writes. For shared locks, pass the token floor.
 CREATE OR REPLACE FUNCTION fence(name text, token bigint, floor bigint DEFAULT NULL) RETURNS void AS $$
 DECLARE
-    gate    bigint  := hashtextextended('fence ' || name, 0);
+    gate    bigint  := hashtextextended(name, 'fences'::regclass::oid::bigint);
     timeout text    := current_setting('lock_timeout');
+    began   timestamptz := clock_timestamp();
     has_xid boolean := pg_current_xact_id_if_assigned() IS NOT NULL;
     known   bigint;
 BEGIN
@@ -39,7 +40,8 @@ BEGIN
             PERFORM set_config('lock_timeout', timeout, true);
             EXIT;
         EXCEPTION
-            WHEN lock_not_available THEN NULL;  -- Another one has got in meanwhile.
+            WHEN lock_not_available THEN  -- Another one has got in meanwhile.
+                IF timeout <> '0' AND clock_timestamp() > began + timeout::interval THEN RAISE; END IF;
             WHEN insufficient_privilege THEN
                 RAISE WARNING 'waiting for an earlier holder of %, which this role may not end: %', name, SQLERRM;
                 PERFORM pg_advisory_xact_lock(gate);

@@ -22,7 +22,7 @@ fn start() -> Option<Postgres> {
         "CREATE ROLE app LOGIN; CREATE ROLE other LOGIN;
          CREATE TABLE payments (resource text, lane int, number int, token bigint);
          CREATE TABLE imports (line text);
-         GRANT ALL ON fences, payments, imports TO app, other;",
+         GRANT SELECT, INSERT, UPDATE ON fences, payments, imports TO app, other;",
     );
     Some(postgres)
 }
@@ -154,4 +154,22 @@ fn a_former_holder_never_ends_the_first_transaction_of_its_successor() {
     until("it waits", || postgres.ask("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1");
     successor.run("COMMIT;").expect("it lives");
     assert!(former.finish().expect_err("it is stale").contains("has passed on"));
+}
+
+#[test]
+fn a_fence_leaves_other_schemas_alone_and_keeps_the_callers_time_limit() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    postgres.ask(
+        "CREATE SCHEMA second; CREATE TABLE second.fences (LIKE fences INCLUDING ALL);
+         GRANT ALL ON SCHEMA second TO app; GRANT ALL ON second.fences TO app;",
+    );
+    let [mut reader, mut other] = [ROLE; 2].map(|role| postgres.session(role));
+    commit(&mut reader, &begin(LEVELS[0], "k", 10));
+    reader.run("BEGIN; SELECT fence('k', 11, 10);").expect("it holds");
+    let elsewhere = "BEGIN; SET LOCAL search_path = second, public; SELECT fence('k', 20);";
+    commit(&mut other, elsewhere);
+    let beside = other.run("SET lock_timeout = '300ms'; SELECT fence('k', 12, 11);");
+    assert!(beside.expect_err("it waits for the reader").contains("lock timeout"));
+    reader.run("COMMIT;").expect("it lives");
 }
