@@ -45,7 +45,22 @@ final class FutureWork {
 
     /** The future of a minimal stage throws if it is asked directly. */
     private static Object asFuture(Object result) {
-        return result instanceof CompletionStage<?> stage ? stage.toCompletableFuture() : result;
+        if (!(result instanceof CompletionStage<?> stage)) {
+            return result;
+        }
+        try {
+            return stage.toCompletableFuture();
+        } catch (UnsupportedOperationException allowed) {
+            var copy = new CompletableFuture<Object>();
+            stage.whenComplete((value, failure) -> {
+                if (failure == null) {
+                    copy.complete(value);
+                } else {
+                    copy.completeExceptionally(failure);
+                }
+            });
+            return copy;
+        }
     }
 
     private static void await(Lock lock, Future<?> work) {

@@ -229,9 +229,13 @@ public abstract sealed class Hold permits Lock, Partition {
     /** Releases the hold if only the closer uses it. Otherwise it passes on when its work has let go. */
     private void prepareClose(Thread closer) {
         Thread only = user.get();
-        boolean isUsersWorkOver = only != null && !hasSeveralUsers && (only == closer || !only.isAlive());
-        if (isUsersWorkOver && workers.isEmpty() && !hasFutureWork) {
-            Native.release(handle, 0);
+        boolean isUsersWorkOver = only != null && !hasSeveralUsers && (only == closer || !Workers.canWork(only));
+        if (isUsersWorkOver && !workers.hasOtherThan(null) && !hasFutureWork) {
+            if (workers.isEmpty()) {
+                Native.release(handle, 0);
+            } else {
+                Native.abandon(handle); // Their work has not ended in order.
+            }
             return;
         }
         Native.outlastClose(handle);

@@ -1,5 +1,7 @@
 package leasehold;
 
+import java.util.Arrays;
+
 /** The threads that the loss of a hold interrupts. Only adding one needs heap. */
 final class Workers {
     private static final class Worker {
@@ -42,10 +44,20 @@ final class Workers {
         return first == null;
     }
 
-    /** Takes no lock, because the dispatcher may call it. */
+    /** Whether a thread other than this one can still work. Takes no lock, because the dispatcher may call it. */
     boolean hasOtherThan(Thread thread) {
-        Worker only = first;
-        return only != null && (only.thread != thread || only.next != null);
+        for (Worker worker = first; worker != null; worker = worker.next) {
+            if (worker.thread != thread && canWork(worker.thread)) {
+                return true;
+            }
+        }
+        return false;
+    }
+
+    /** A thread that has called {@code System.exit} only waits for the shutdown hooks. */
+    static boolean canWork(Thread thread) {
+        return thread.isAlive() && Arrays.stream(thread.getStackTrace()).noneMatch(frame ->
+                frame.getClassName().equals(Runtime.class.getName()) && frame.getMethodName().equals("exit"));
     }
 
     /** Interrupts each thread at most once. */

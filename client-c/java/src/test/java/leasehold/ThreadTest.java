@@ -215,6 +215,20 @@ final class ThreadTest extends Fixture {
     }
 
     @Test
+    void aCloseFreesTheLockOfAThreadThatHasEnded() throws Exception {
+        var work = new FutureTask<>(() -> {
+            client.lock(key).interruptOnLoss();
+            return true;
+        });
+        var worker = new Thread(work);
+        worker.start();
+        worker.join();
+        assertTrue(work.get());
+        client.close();
+        other.request(key).tryAcquire().orElseThrow().close();
+    }
+
+    @Test
     void failsTheFutureOfWorkThatLosesItsLock() throws Exception {
         Lock lock = client.lock(key);
         var work = new CompletableFuture<String>();

@@ -13,6 +13,7 @@ import leasehold.LockLostException;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -38,8 +39,7 @@ public final class JobLock {
     private final CompletableFuture<Void> lost = new CompletableFuture<>();
     private final Thread worker = Thread.currentThread();
     /** Only then is it certain that the thread still runs the job when {@code lockAtMostFor} ends. */
-    private final boolean isRunByShedLock = StackWalker.getInstance().walk(frames -> frames
-            .anyMatch(frame -> frame.getClassName().equals(DefaultLockingTaskExecutor.class.getName())));
+    private final boolean isRunByShedLock = isCalledByShedLock();
     private volatile boolean isUnlocked;
     private boolean hasInterrupted;
 
@@ -101,6 +101,16 @@ public final class JobLock {
         OF_THREAD.get().push(new WeakReference<>(lock));
         hold.whenLost().whenComplete((loss, cancellation) -> lock.onEnd(loss));
         return lock.new Period(atMost, kept);
+    }
+
+    /** Looks at the providers' first caller, because a job may take further locks by itself. */
+    private static boolean isCalledByShedLock() {
+        return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE).walk(frames -> frames
+                .<Class<?>>map(StackWalker.StackFrame::getDeclaringClass)
+                .filter(type -> !type.getPackageName().equals(JobLock.class.getPackageName()))
+                .filter(type -> !LockProvider.class.isAssignableFrom(type))
+                .findFirst()
+                .equals(Optional.of(DefaultLockingTaskExecutor.class)));
     }
 
     private static boolean isRunning(JobLock lock) {

@@ -164,6 +164,15 @@ class LockProviderTest extends Fixture {
     }
 
     @Test
+    void aLockThatAJobTakesAndLeavesToExpireInterruptsNothing() throws Throwable {
+        run("outer", () -> {
+            provider.lock(job("inner", Duration.ofMillis(100), ZERO)).orElseThrow();
+            JobLock.current().whenLost().get();
+            Thread.sleep(100);
+        });
+    }
+
+    @Test
     void aLossOrTheEndOfLockAtMostForInterruptsTheJobAndNothingAfterIt() {
         assertThrows(InterruptedException.class, () -> run("a", () -> {
             node.lose(prefix + "a");
