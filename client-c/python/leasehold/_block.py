@@ -19,12 +19,15 @@ Put it around the loop that reads the generator, or into a coroutine that the ge
 
     async with client.lock(key):
         async for item in items():
-            ..."""
+            ...
+"""
 _IN_OTHER_TASK = """is entered by a task that ends before the block does, as under asyncio.wait_for \
 or gather, so a loss could not stop the work. Enter it in the task that does the work:
 
     async with client.lock(key, wait=seconds):
-        ..."""
+        ...
+"""
+_DURING_SETUP = "If a context manager locks only during its setup, move that block into a coroutine."
 
 
 def check_entry(key: str, entering: FrameType | None) -> None:
@@ -47,7 +50,7 @@ def check_entry(key: str, entering: FrameType | None) -> None:
 
 
 def _refusal(key: str, reason: str) -> RuntimeError:
-    return RuntimeError(f"`async with` for the lock {key!r} {reason}")
+    return RuntimeError(f"`async with` for the lock {key!r} {reason}\n{_DURING_SETUP}")
 
 
 class Block:
