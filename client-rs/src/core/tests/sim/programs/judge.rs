@@ -75,6 +75,8 @@ pub(super) struct Judge {
     reported: BTreeSet<Token>,
     /// The holds that are in use after a close, with the times until which their users may rely on them.
     in_use: BTreeMap<Token, BootTime>,
+    /// Those of them whose ends the close need not await, even if their work has let go meanwhile.
+    unawaited: BTreeSet<Token>,
     /// Their leases.
     lingering: BTreeSet<LeaseId>,
     /// A hold that was entered again outlasts the end of one entry.
@@ -96,6 +98,7 @@ impl Judge {
             delayed_until: BTreeMap::new(),
             reported: BTreeSet::new(),
             in_use: BTreeMap::new(),
+            unawaited: BTreeSet::new(),
             lingering: BTreeSet::new(),
             reentered: BTreeSet::new(),
             handed_over: BTreeSet::new(),
@@ -322,6 +325,10 @@ impl Program {
             self.count_ending(process, hold, "Close");
             if hold.cell.has_outlasted_close() {
                 self.judge.in_use.extend(hold.tokens().map(|token| (token, hold.promised_until)));
+                let options = hold.wish.options;
+                if !hold.is_under_run || options.delay_ms > 0 || options.reentrant {
+                    self.judge.unawaited.extend(hold.tokens());
+                }
                 self.judge.lingering.extend(self.sim.clients[process].core.lease_of(hold.op));
             }
             if hold.is_under_run {
@@ -451,7 +458,7 @@ impl Program {
         let is_in_use = self.judge.lingering.contains(&lease)
             && authority.state.holds(lease).is_some_and(|claims| {
                 claims.waits.is_empty()
-                    && claims.holds.iter().any(|held| self.judge.in_use.contains_key(&held.token))
+                    && claims.holds.iter().any(|held| self.judge.unawaited.contains(&held.token))
             });
         has_expired(&lease)
             || is_in_use
