@@ -103,11 +103,14 @@ class Isolated(unittest.TestCase):
 
     def start_node(self, programs):
         """Starts a single node on the default ports."""
-        node = [programs / "leaseholdd", "start", "--node-id=1", f"--data-dir={self.home}/data"]
+        (self.home / "secret").touch(0o600)
+        (self.home / "secret").write_text("the secret of a cluster of tests")
+        secret = f"--secret-file={self.home}/secret"
+        node = [programs / "leaseholdd", "start", "--node-id=1", f"--data-dir={self.home}/data", secret]
         self.start(*self.enter, *node, stderr=subprocess.DEVNULL)
         status = functools.partial(self.inside, programs / "leasehold", "status", code=None)
         until("it is ready", lambda: "1 of 1 nodes healthy" in status())
-        self.inside(programs / "leasehold", "end-quarantine")
+        self.inside(programs / "leasehold", "end-quarantine", secret)
 
 
 class WithPodman(Isolated):

@@ -79,7 +79,10 @@ class Recipes(WithPodman):
             self.on(stopped, "systemctl start scheduler")
         leader, standby = self.await_leader(among=[standby])
 
-        switch_over = f". prod/clients/reports/env; leasehold request-release reports/scheduler --to {standby} --wait"
+        switch_over = (
+            ". prod/clients/reports/env; "
+            f"leasehold request-release reports/scheduler --to {standby} --reason patching --wait"
+        )
         until("it is switched over", lambda: f"{standby} (lease" in self.on(NODE, switch_over, code=None))
         leader, standby = self.await_leader(among=[standby])
 
