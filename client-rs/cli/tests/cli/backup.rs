@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::real::{Real, kill};
-use crate::{PATIENCE, eventually};
+use crate::{PATIENCE, eventually, state};
 
 #[test]
 fn a_signal_to_the_pipe_leaves_no_draft() {
@@ -20,6 +20,7 @@ fn a_signal_to_the_pipe_leaves_no_draft() {
     pipe.done(json!({"id": 1, "op": "get", "key": "k"}));
     let node = real.0.pid(1).expect("it runs").cast_signed();
     kill(node, Signal::STOP);
+    eventually("no backup can be finished", || state(node) == Some('T'));
     pipe.send(json!({"id": 2, "op": "backup_create", "place": dir.path().join("backup")}));
     eventually("it has begun", || files() == 1);
     pipe.signal(Signal::TERM);
