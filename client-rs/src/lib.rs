@@ -75,7 +75,6 @@ mod clock;
 mod config;
 mod core;
 mod credentials;
-mod deprecated;
 pub mod election;
 mod engine;
 pub mod error;
@@ -115,8 +114,6 @@ pub use crate::client::Client;
 pub use crate::config::Config;
 #[doc(inline)]
 pub use crate::core::lease_state::LeaseState;
-#[doc(hidden)]
-pub use crate::deprecated::*;
 #[doc(inline)]
 pub use crate::election::{Election, Leadership};
 #[doc(inline)]

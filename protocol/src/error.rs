@@ -166,12 +166,6 @@ codes! {
     STORAGE_FAILED = 501, "storage_failed", Unknown, "The node's storage failed; the node is stopping.";
 }
 
-impl ErrorCode {
-    /// No longer sent. Its number stays reserved.
-    #[deprecated(note = "a wrong secret is reported as `LEASE_DEAD`")]
-    pub const BAD_SECRET: Self = Self(301);
-}
-
 impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", self.name(), self.0)

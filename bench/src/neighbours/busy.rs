@@ -10,7 +10,8 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold::{Client, Config, WatchFrom, WatchTarget};
+use leasehold::watch::{WatchFrom, WatchTarget};
+use leasehold::{Client, Config};
 
 /// The size of the values of `Role::Values`.
 pub const VALUE_LEN: usize = 4096;

@@ -14,7 +14,7 @@ const LAYERS: [(&str, &str); 6] = [
         "admin client election history keys lock process_guard/ledger session watch \
          Client Error Guard HoldState Leadership LeaseState LossCause Session Token",
     ),
-    ("users of that API", "blocking deprecated group sans_io testing lib"),
+    ("users of that API", "blocking group sans_io testing lib"),
 ];
 
 fn layer_of(name: &str) -> Option<usize> {

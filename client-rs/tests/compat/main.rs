@@ -3,7 +3,6 @@
 //! The files in `golden/RELEASE/` are frozen. If one no longer compiles, the library has broken its
 //! users: see `bench/tests/compat/README.md`.
 
-mod deprecated;
 mod programs;
 
 /// Every documented item with its signature, from `freeze_api.py`.
