@@ -178,12 +178,7 @@ def populate(cluster: Cluster, operator: Pipe, prefix: str) -> Json:
     bob.ask("mode", key=prefix + "downgraded", mode="shared")
     bob.ask("acquire_all", keys=[prefix + "{pair}/1", prefix + "{pair}/2"], value="both")
     cat.ask("campaign", name=prefix + "election", value="cat leads")
-    # The operation has two names; f5a26d6 knows only the second.
-    request = {"key": prefix + "election", "why": "maintenance", "within_ms": 30_000}
-    try:
-        operator.ask("request_release", **request)
-    except RuntimeError:
-        operator.ask("yield", **request)
+    operator.ask("request_release", key=prefix + "election", why="maintenance", within_ms=30_000)
     dan.ask("acquire", key=prefix + "released")
     dan.ask("release", key=prefix + "released")
     dan.ask("acquire", key=prefix + "forced")

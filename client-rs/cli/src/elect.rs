@@ -13,7 +13,6 @@ use super::connect::connect_within;
 use super::exit::{CliError, LOST};
 use super::lock::{self, Job, Term};
 use super::options::Options;
-use super::request_events::RequestEvents;
 use super::signals::{Signals, ended_by};
 use super::waiting::{POSITION_EVERY, Waiting, withdraw};
 use super::{announce, beside, farewell, say};
@@ -42,7 +41,6 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         value: Some(args.value),
         shared: false,
         permits: None,
-        show_place: false,
         min_hold: None,
         conflict_exit_code: crate::exit::NOT_ACQUIRED,
         term: args.term,
@@ -107,7 +105,7 @@ enum End {
 /// Leads until the leadership is lost or must be given up.
 async fn stay(
     json: bool,
-    on_request: Option<RequestEvents>,
+    on_request: bool,
     leadership: &Guard,
     signals: &mut Signals,
 ) -> Result<End, CliError> {
@@ -120,13 +118,12 @@ async fn stay(
     } else {
         announce(&line);
     }
-    let mut requests = on_request.map(|_| leadership.release_requests()).transpose()?;
+    let mut requests = on_request.then(|| leadership.release_requests()).transpose()?;
     tokio::select! {
         () = follow(json, leadership) => return Ok(End::Lost),
         request = lock::next_release_request(&mut requests) => {
             let (who, why) = (request.who, request.why);
-            let event = on_request.unwrap_or(RequestEvents::Current).requested();
-            let object = json!({ "event": event, "who": who, "why": why });
+            let object = json!({ "event": "release_requested", "who": who, "why": why });
             tell(json, &object, &format!("{who} requests the release: {why}"));
         }
         _ = signals.next() => {}

@@ -32,7 +32,6 @@ mod ping;
 mod pipe;
 mod policy;
 mod reopen;
-mod request_events;
 mod request_release;
 mod sessions;
 mod set_limit;
@@ -104,7 +103,6 @@ enum Verb {
     /// Show who held a key, when, and how each hold ended
     History(history::Args),
     /// Ask the holder of a key to release it
-    #[command(alias = "yield")]
     RequestRelease(request_release::Args),
     /// Show the health of the cluster and its nodes
     Status(status::Args),

@@ -74,8 +74,6 @@ pub(super) struct Waiting {
     key: String,
     json: bool,
     line: Option<LiveLine>,
-    /// Whether each position is written as a line of its own.
-    log: bool,
     quiet: bool,
     /// What is known, as text; only its times change.
     seen: Seen,
@@ -91,28 +89,12 @@ enum Seen {
 impl Waiting {
     pub(super) fn new(key: &str, json: bool, quiet: bool) -> Self {
         let line = if json || quiet { None } else { LiveLine::new() };
-        Self {
-            key: key.to_owned(),
-            json: json && !quiet,
-            line,
-            log: false,
-            quiet,
-            seen: Seen::Nothing,
-        }
-    }
-
-    /// For the deprecated `--show-place`: writes a line for each position instead of one line that
-    /// changes, also without a terminal.
-    pub(super) fn with_log(mut self, log: bool) -> Self {
-        if log {
-            (self.log, self.line) = (true, None);
-        }
-        self
+        Self { key: key.to_owned(), json: json && !quiet, line, quiet, seen: Seen::Nothing }
     }
 
     /// Whether anybody is shown anything. Otherwise the cluster need not be asked.
     pub(super) const fn is_shown(&self) -> bool {
-        self.json || self.log || self.line.is_some()
+        self.json || self.line.is_some()
     }
 
     pub(super) const fn is_quiet(&self) -> bool {
@@ -129,13 +111,6 @@ impl Waiting {
                 "holder_token": place.held_by.as_ref().map(|by| by.token),
             });
             hint(&object.to_string());
-        } else if self.log {
-            let held = place.held_by.as_ref().map_or_else(
-                || "nobody holds it now".to_owned(),
-                |by| format!("{} holds it, token {}", by.label, by.token),
-            );
-            let (ahead, total) = (place.ahead, place.waiters_total);
-            hint(&format!("leasehold: waits, {ahead} before it of {total} in all; {held}"));
         }
         self.seen = Seen::Place(place);
         self.refresh();

@@ -86,8 +86,7 @@ async fn hold(
         }
     };
     let seen = Seen::new(hold.watches());
-    let requests =
-        if order.release_on_request.is_some() { hold.release_requests() } else { Vec::new() };
+    let requests = if order.release_on_request { hold.release_requests() } else { Vec::new() };
     let holding = Holding { seen, input, deadline, is_over: false, is_orphaned: false };
     if let Some(cause) = holding.run(watch, &environment(&order, &grant), merge(requests)).await {
         // If this fails, the lease expires, with the same effect.

@@ -55,7 +55,6 @@ pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
 pub(super) use self::witness::Witness;
 use super::exit::{CliError, LOST, NOT_ACQUIRED};
 use super::options::{Options, time, ttl};
-use super::request_events::RequestEvents;
 use super::waiting::{Place, Waiting};
 
 /// First argument of the keeper's process.
@@ -122,9 +121,6 @@ pub(super) struct Args {
     /// --quiet, print nothing then. With --min-hold, a hold that is older than that still gives 120
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = NOT_ACQUIRED)]
     conflict_exit_code: u8,
-    /// Deprecated: write a line to standard error for each position in the queue
-    #[arg(long, hide = true)]
-    show_place: bool,
     /// Command and its arguments, passed on unchanged
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -157,9 +153,6 @@ pub(super) struct Term {
     /// no command
     #[arg(long)]
     release_on_request: bool,
-    /// Deprecated: --release-on-request, with the JSON event `yield`
-    #[arg(long, hide = true)]
-    yields: bool,
     /// Time between TERM and KILL for the command's processes; by default a fifth of the TTL. If it is above
     /// half of the TTL, they get only that fifth when the lease is running out
     #[arg(long, value_name = "TIME", value_parser = time)]
@@ -189,8 +182,8 @@ impl Term {
         self.quiet
     }
 
-    pub(super) const fn release_on_request(&self) -> Option<RequestEvents> {
-        RequestEvents::asked_for(self.release_on_request, self.yields)
+    pub(super) const fn release_on_request(&self) -> bool {
+        self.release_on_request
     }
 
     pub(super) fn lock_delay(&self) -> Duration {
@@ -210,8 +203,6 @@ pub(super) struct Job {
     pub(super) shared: bool,
     /// Number of permits, and the semaphore's limit.
     pub(super) permits: Option<(u32, u32)>,
-    /// Whether to write a line for each position in the queue, also without a terminal.
-    pub(super) show_place: bool,
     pub(super) min_hold: Option<Duration>,
     pub(super) conflict_exit_code: u8,
     pub(super) term: Term,
@@ -233,8 +224,8 @@ struct Order {
     wait_ms: Option<u64>,
     mode: OrderMode,
     lock_delay_ms: u64,
-    /// Whether and how to report requests to release the lock.
-    release_on_request: Option<RequestEvents>,
+    /// Whether to report requests to release the lock.
+    release_on_request: bool,
     /// Whether to report the position in the queue.
     show_place: bool,
 }
@@ -382,7 +373,7 @@ enum Reply {
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
-    let Args { key, also, each, term, value, shared, show_place, min_hold, command, .. } = args;
+    let Args { key, also, each, term, value, shared, min_hold, command, .. } = args;
     let (permits, conflict_exit_code) = (args.permits.zip(args.of), args.conflict_exit_code);
     let job = Job {
         key,
@@ -391,7 +382,6 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         value,
         shared,
         permits,
-        show_place,
         min_hold,
         conflict_exit_code,
         term,
@@ -415,7 +405,7 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
     options.config()?;
     let keys = std::iter::once(&job.key).chain(&job.also);
     let keys = keys.map(String::as_str).collect::<Vec<_>>().join(", ");
-    let waiting = Waiting::new(&keys, options.json, job.term.quiet).with_log(job.show_place);
+    let waiting = Waiting::new(&keys, options.json, job.term.quiet);
     let order = Order {
         // A lock needs no operator's rights.
         options: Options { secret_file: None, ..options.clone() },

@@ -17,7 +17,6 @@ use tokio::time::timeout;
 
 use super::super::FAREWELL;
 use super::super::exit::{CliError, FAILED, LOST};
-use super::super::request_events::RequestEvents;
 use super::super::signals::{self, PASSED_ON, Signals, ended_by, was_typed};
 use super::super::times::brief;
 use super::super::tree::{Group, Member, Tree, awake};
@@ -228,17 +227,8 @@ pub(super) async fn run(
     }
     let _foreground = Foreground::remember();
     keeper.say(Reply::Start);
-    let events = order.release_on_request.unwrap_or(RequestEvents::Current);
-    let mut running = Running {
-        keeper,
-        grace,
-        json,
-        is_quiet,
-        events,
-        ending: Ending::No,
-        exit: None,
-        lost_ns: None,
-    };
+    let mut running =
+        Running { keeper, grace, json, is_quiet, ending: Ending::No, exit: None, lost_ns: None };
     let code = running.follow(&mut signals).await;
     running.keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
     Ok(ExitCode::from(code))
@@ -291,7 +281,6 @@ struct Running {
     grace: Duration,
     json: bool,
     is_quiet: bool,
-    events: RequestEvents,
     ending: Ending,
     /// The command's code, if it has ended in time.
     exit: Option<u8>,
@@ -398,7 +387,7 @@ impl Running {
             ),
             Word::ReleaseRequested { who, why, within_ms } => {
                 let object = json!({
-                    "event": self.events.requested(), "who": who, "why": why, "within_ms": within_ms,
+                    "event": "release_requested", "who": who, "why": why, "within_ms": within_ms,
                 });
                 let within = brief(Duration::from_millis(within_ms));
                 let text = format!("{who} requests the release within {within}: {why}");

@@ -9,7 +9,6 @@ use tokio::sync::mpsc;
 
 use super::super::exit::error_json;
 use super::super::observe;
-use super::super::request_events::RequestEvents;
 
 /// Reports changes of an election's leader.
 pub(super) async fn tell_leaders(
@@ -37,7 +36,6 @@ pub(super) async fn tell_leaders(
 pub(super) async fn tell_release_requests(
     key: String,
     mut requests: ReleaseRequests,
-    events: RequestEvents,
     out: mpsc::Sender<Value>,
 ) {
     loop {
@@ -47,12 +45,12 @@ pub(super) async fn tell_release_requests(
             Some(Ok(ReleaseRequest { who, why, within, .. })) => {
                 let within_ms = within.as_millis() as u64;
                 let line = json!({
-                    "event": events.requested(), "key": key, "token": token, "who": who,
+                    "event": "release_requested", "key": key, "token": token, "who": who,
                     "why": why, "within_ms": within_ms,
                 });
                 (line, false)
             }
-            Some(Err(error)) => (deaf(&key, token, &error, events), true),
+            Some(Err(error)) => (deaf(&key, token, &error), true),
         };
         if out.send(line).await.is_err() || last {
             return;
@@ -61,9 +59,9 @@ pub(super) async fn tell_release_requests(
 }
 
 /// Returns the event that says that requests to release a hold are no longer reported.
-pub(super) fn deaf(key: &str, token: u64, error: &Error, events: RequestEvents) -> Value {
+pub(super) fn deaf(key: &str, token: u64, error: &Error) -> Value {
     let mut line = error_json(error);
-    line["event"] = events.ended().into();
+    line["event"] = "release_requests_ended".into();
     (line["key"], line["token"]) = (key.into(), token.into());
     line
 }

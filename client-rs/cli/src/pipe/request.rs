@@ -40,9 +40,6 @@ struct Campaign {
     places: bool,
     #[serde(default)]
     release_requests: bool,
-    /// Deprecated, see `RequestEvents`.
-    #[serde(default)]
-    yields: bool,
 }
 
 /// `proclaim`.
@@ -83,7 +80,6 @@ impl From<Campaign> for Acquire {
             reentrant: false,
             places: campaign.places,
             release_requests: campaign.release_requests,
-            yields: campaign.yields,
             lock_delay_ms: campaign.lock_delay_ms,
         }
     }
@@ -365,7 +361,7 @@ fn parse_op(op: &str, fields: Map<String, Value>) -> Result<Op, String> {
         "get" => Op::Ask(Ask::Get(read(fields)?)),
         "why" => Op::Ask(Ask::Why(read(fields)?)),
         "set_limit" => Op::Ask(Ask::SetLimit(read(fields)?)),
-        "request_release" | "yield" => Op::Ask(Ask::RequestRelease(read(fields)?)),
+        "request_release" => Op::Ask(Ask::RequestRelease(read(fields)?)),
         "ls" => Op::Ask(Ask::Ls(read(fields)?)),
         "sessions" => Op::Ask(Ask::Sessions(read(fields)?)),
         "status" => read(fields).map(|Nothing {}| Op::Ask(Ask::Status))?,
@@ -414,7 +410,6 @@ mod tests {
             reentrant: false,
             places: false,
             release_requests: false,
-            yields: false,
             lock_delay_ms: None,
         };
         assert_eq!(parse(line), Ok((json!(1), Op::Acquire(acquire))));
@@ -426,9 +421,8 @@ mod tests {
             want("m", WantHow::Permits { permits: 1, limit: 2 }),
         ];
         let (wait_ms, value, lock_delay_ms) = (None, None, None);
-        let (release_requests, yields, places) = (false, false, false);
-        let all =
-            AcquireAll { keys, wait_ms, value, release_requests, yields, places, lock_delay_ms };
+        let (release_requests, places) = (false, false);
+        let all = AcquireAll { keys, wait_ms, value, release_requests, places, lock_delay_ms };
         assert_eq!(parse(line), Ok((json!(1), Op::AcquireAll(all))));
         let line = br#"{"op":"cancel","target":1,"id":"x"}"#;
         assert_eq!(parse(line), Ok((json!("x"), Op::Cancel(OfAcquire { target: json!(1) }))));

@@ -22,7 +22,6 @@ use tokio::time::timeout;
 use self::acquire::{Granted, GrantedAll};
 use super::super::exit::{CliError, error_json};
 use super::super::options::Options;
-use super::super::request_events::RequestEvents;
 use super::super::signals::Signals;
 use super::super::watch::place;
 use super::super::{FAREWELL, beside, farewell, hint, json};
@@ -47,7 +46,7 @@ enum Done {
     Granted(Granted),
     GrantedAll(GrantedAll),
     /// And whether requests to release them are reported.
-    GrantedEach(Vec<Guard>, Option<RequestEvents>),
+    GrantedEach(Vec<Guard>, bool),
     /// The number of a change of the membership that was begun.
     Changing(u64),
 }

@@ -6,7 +6,6 @@ mod bench;
 mod clocks;
 mod cluster;
 mod containers;
-mod deprecated;
 mod elect;
 mod endings;
 mod group;

@@ -19,9 +19,6 @@ pub(in super::super) struct Acquire {
     pub(in super::super) reentrant: bool,
     #[serde(default)]
     pub(in super::super) release_requests: bool,
-    /// Deprecated, see `RequestEvents`.
-    #[serde(default)]
-    pub(in super::super) yields: bool,
     #[serde(default)]
     pub(in super::super) places: bool,
     pub(in super::super) lock_delay_ms: Option<u64>,
@@ -94,9 +91,6 @@ pub(in super::super) struct AcquireAll {
     pub(in super::super) value: Option<String>,
     #[serde(default)]
     pub(in super::super) release_requests: bool,
-    /// Deprecated, see `RequestEvents`.
-    #[serde(default)]
-    pub(in super::super) yields: bool,
     #[serde(default)]
     pub(in super::super) places: bool,
     pub(in super::super) lock_delay_ms: Option<u64>,
@@ -111,9 +105,6 @@ pub(in super::super) struct AcquireEach {
     pub(in super::super) value: Option<String>,
     #[serde(default)]
     pub(in super::super) release_requests: bool,
-    /// Deprecated, see `RequestEvents`.
-    #[serde(default)]
-    pub(in super::super) yields: bool,
     pub(in super::super) lock_delay_ms: Option<u64>,
 }
 

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use super::super::super::beside;
 use super::super::super::json;
-use super::super::super::request_events::RequestEvents;
 use super::super::news::{deaf, tell_changes, tell_release_requests};
 use super::super::request::{Acquire, AcquireAll, AcquireEach, HoldMode, WantHow};
 use super::{Done, FORGET_AT_MIN, Kind, Pipe};
@@ -21,12 +20,12 @@ pub(super) struct Granted {
     guard: Guard,
     /// Slots of its permits, if it has any and they could be read.
     slots: Option<Vec<u32>>,
-    /// Whether and how to report requests to release the hold.
-    release_requests: Option<RequestEvents>,
+    /// Whether to report requests to release the hold.
+    release_requests: bool,
 }
 
 impl Granted {
-    pub(super) async fn new(guard: Guard, release_requests: Option<RequestEvents>) -> Self {
+    pub(super) async fn new(guard: Guard, release_requests: bool) -> Self {
         let slots = match guard.mode().permit_count() {
             // An error is ignored: if the hold was lost meanwhile, that is reported separately.
             Some(_) => guard.slots().await.ok(),
@@ -40,12 +39,12 @@ impl Granted {
 pub(super) struct GrantedAll {
     guard: MultiGuard,
     slots: Vec<Vec<u32>>,
-    release_requests: Option<RequestEvents>,
+    release_requests: bool,
 }
 
 impl Pipe {
     pub(super) fn acquire(&mut self, id: Value, acquire: Acquire) {
-        let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
+        let release_requests = acquire.release_requests;
         let mut request = self.session.lock(acquire.key).patient();
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
@@ -74,12 +73,12 @@ impl Pipe {
         let place = acquiring.queue_positions(PLACES_EVERY);
         self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
             let guard = beside(acquiring, told).await?;
-            Ok(Done::Granted(Granted::new(guard, events).await))
+            Ok(Done::Granted(Granted::new(guard, release_requests).await))
         });
     }
 
     pub(super) fn acquire_all(&mut self, id: Value, acquire: AcquireAll) {
-        let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
+        let release_requests = acquire.release_requests;
         let slotted = acquire.keys.iter().any(|want| matches!(want.how, WantHow::Permits { .. }));
         let none = self.session.lock_all::<String>([]).patient();
         let mut request = acquire.keys.into_iter().fold(none, |all, want| match want.how {
@@ -103,13 +102,13 @@ impl Pipe {
         self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
             let guard = beside(acquiring, told).await?;
             let slots = if slotted { guard.slots().await.ok() } else { None };
-            let (slots, release_requests) = (slots.unwrap_or_default(), events);
+            let slots = slots.unwrap_or_default();
             Ok(Done::GrantedAll(GrantedAll { guard, slots, release_requests }))
         });
     }
 
     pub(super) fn acquire_each(&mut self, id: Value, acquire: AcquireEach) {
-        let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
+        let release_requests = acquire.release_requests;
         let mut request = self.session.lock_each(acquire.keys).patient();
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
@@ -121,7 +120,11 @@ impl Pipe {
             request = request.lock_delay(Duration::from_millis(delay_ms));
         }
         let kind = if acquire.wait_ms == Some(0) { Kind::Plain } else { Kind::AcquireEach };
-        self.spawn_as(id, kind, async move { Ok(Done::GrantedEach(request.await?, events)) });
+        self.spawn_as(
+            id,
+            kind,
+            async move { Ok(Done::GrantedEach(request.await?, release_requests)) },
+        );
     }
 
     /// Reports the place of a waiting acquire as it changes, if requested.
@@ -157,12 +160,11 @@ impl Pipe {
         if let Some(slots) = slots {
             reply["slots"] = slots.into();
         }
-        let asked = release_requests.map(|_| guard.release_requests());
+        let asked = release_requests.then(|| guard.release_requests());
         self.keep(guard);
         self.reply(id, reply).await;
-        if let Some((asked, events)) = asked.zip(release_requests) {
-            self.hear_release_requests(vec![(key, token)], asked.map(|one| vec![one]), events)
-                .await;
+        if let Some(asked) = asked {
+            self.hear_release_requests(vec![(key, token)], asked.map(|one| vec![one])).await;
         }
     }
 
@@ -188,10 +190,10 @@ impl Pipe {
         &mut self,
         id: &Value,
         guards: Vec<Guard>,
-        release_requests: Option<RequestEvents>,
+        release_requests: bool,
     ) {
         let asked: Option<Result<Vec<_>, _>> =
-            release_requests.map(|_| guards.iter().map(Guard::release_requests).collect());
+            release_requests.then(|| guards.iter().map(Guard::release_requests).collect());
         let holds = guards.iter().map(|guard| (guard.key().to_owned(), guard.token().0));
         let holds: Vec<_> = holds.collect();
         let each = guards.iter().map(|guard| {
@@ -203,8 +205,8 @@ impl Pipe {
             self.keep(guard);
         }
         self.reply(id, reply).await;
-        if let Some((asked, events)) = asked.zip(release_requests) {
-            self.hear_release_requests(holds, asked, events).await;
+        if let Some(asked) = asked {
+            self.hear_release_requests(holds, asked).await;
         }
     }
 
@@ -225,13 +227,13 @@ impl Pipe {
         }
         // All keys are lost together, so one task reports for all of them.
         tokio::spawn(tell_changes(first.clone(), guard.monitor(), self.out.clone()));
-        let asked = release_requests.map(|_| guard.release_requests());
+        let asked = release_requests.then(|| guard.release_requests());
         // The loss of these holds has been reported already.
         self.groups.retain(|_, group| !matches!(group.state(), HoldState::Lost(_)));
         self.groups.insert((token, first), guard);
         self.reply(id, reply).await;
-        if let Some((asked, events)) = asked.zip(release_requests) {
-            self.hear_release_requests(holds, asked, events).await;
+        if let Some(asked) = asked {
+            self.hear_release_requests(holds, asked).await;
         }
     }
 
@@ -240,17 +242,16 @@ impl Pipe {
         &self,
         holds: Vec<(String, u64)>,
         asked: Result<Vec<ReleaseRequests>, Error>,
-        events: RequestEvents,
     ) {
         match asked {
             Ok(all) => {
                 for ((key, _), asked) in holds.into_iter().zip(all) {
-                    tokio::spawn(tell_release_requests(key, asked, events, self.out.clone()));
+                    tokio::spawn(tell_release_requests(key, asked, self.out.clone()));
                 }
             }
             Err(error) => {
                 for (key, token) in holds {
-                    self.say(deaf(&key, token, &error, events)).await;
+                    self.say(deaf(&key, token, &error)).await;
                 }
             }
         }

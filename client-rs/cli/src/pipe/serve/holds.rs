@@ -127,7 +127,7 @@ impl Pipe {
         let client = self.client.clone();
         self.spawn(id, None, async move {
             let guard = client.take_over(&handover).await?;
-            Ok(Done::Granted(Granted::new(guard, None).await))
+            Ok(Done::Granted(Granted::new(guard, false).await))
         });
         Ok(())
     }
