@@ -57,7 +57,7 @@ fn citations_lead_to_pages_and_headings() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// Released programs and their service files send users to these places, so none may vanish.
+/// The last release and its service files send users to these places, so none may vanish.
 #[test]
 fn paths_that_releases_print_lead_to_pages_and_headings() {
     let from = documents::root().join("README.md");
@@ -71,8 +71,7 @@ fn every_page_is_in_the_book() {
     let (summary, others): (Vec<_>, Vec<_>) =
         super::documents().into_iter().partition(|page| page.path == "docs/SUMMARY.md");
     let listed = summary[0].links();
-    let current = others.iter().filter(|page| !page.text.starts_with("This page has moved"));
-    let pages = current.filter_map(|page| page.path.strip_prefix("docs/"));
+    let pages = others.iter().filter_map(|page| page.path.strip_prefix("docs/"));
     let missing: Vec<_> = pages.filter(|page| !listed.iter().any(|link| link == page)).collect();
     assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
 }
