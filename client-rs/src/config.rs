@@ -17,7 +17,7 @@ use crate::credentials::Credentials;
 use crate::error::{Error, invalid_config};
 
 /// What may stand after the question mark of an address.
-const OPTIONS: &str = if cfg!(feature = "__tls") {
+const OPTIONS: &str = if cfg!(feature = "tls-no-provider") {
     "cluster=NAME, label=TEXT, cpus=LIST, poll=true, thread-priority=N, scheduling=inherit, \
      access-token-file=FILE, ca=FILE, cert=FILE or cert-key=FILE"
 } else {
@@ -105,7 +105,7 @@ impl Config {
         options: impl Iterator<Item = &'a str>,
     ) -> Result<Self, Error> {
         #[cfg_attr(
-            not(feature = "__tls"),
+            not(feature = "tls-no-provider"),
             expect(unused_mut, reason = "only TLS options set them")
         )]
         let (mut cert, mut key) = (None, None);
@@ -118,14 +118,14 @@ impl Config {
                     self
                 }
                 Some(("access-token-file", path)) => self.access_token_file(path)?,
-                #[cfg(feature = "__tls")]
+                #[cfg(feature = "tls-no-provider")]
                 Some(("ca", path)) => self.ca(path),
-                #[cfg(feature = "__tls")]
+                #[cfg(feature = "tls-no-provider")]
                 Some(("cert", path)) => {
                     cert = Some(PathBuf::from(path));
                     self
                 }
-                #[cfg(feature = "__tls")]
+                #[cfg(feature = "tls-no-provider")]
                 Some(("cert-key", path)) => {
                     key = Some(PathBuf::from(path));
                     self
@@ -146,7 +146,7 @@ impl Config {
 
     /// Encrypts all connections, and accepts only nodes with a certificate of a CA in this file (PEM).
     /// The certificate must name the cluster, if `cluster` does.
-    #[cfg(feature = "__tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn ca(mut self, path: impl Into<PathBuf>) -> Self {
         self.tls.ca = Some(path.into());
@@ -154,7 +154,7 @@ impl Config {
     }
 
     /// The files with the client's certificate and its key (PEM), by which the nodes know the client.
-    #[cfg(feature = "__tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn certificate(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.tls.certificate = Some((cert.into(), key.into()));
@@ -245,7 +245,7 @@ impl Config {
 
     /// Checks the settings and reads the files for encryption, without connecting.
     pub fn check(&self) -> Result<(), Error> {
-        #[cfg(feature = "__tls")]
+        #[cfg(feature = "tls-no-provider")]
         crate::tls::Tls::open(self)?;
         self.validate()
     }
@@ -416,7 +416,7 @@ mod tests {
             let error = Config::new(bad).expect_err(bad);
             assert!(error.message().contains("expected cluster=NAME"), "{error}");
         }
-        #[cfg(feature = "__tls")]
+        #[cfg(feature = "tls-no-provider")]
         {
             let config = Config::new("a:1?ca=/c&cert=/d&cert-key=/e").expect("valid");
             assert_eq!(config.tls.certificate, Some(("/d".into(), "/e".into())));

@@ -30,10 +30,8 @@
 //!
 //! # The TLS provider
 //!
-//! Add the crate with `default-features = false, features = ["tls-aws-lc"]`. That selects rustls's default
-//! provider, which has a post-quantum key exchange. The default feature `tls` adds ring, and
-//! `ClientConfig::builder()` panics in a program that has both. `tls-aws-lc`, `tls-ring` and
-//! `tls-no-provider` all prefer a provider that your program has installed.
+//! The library uses the rustls provider that your program has installed, or else aws-lc-rs. To leave that
+//! out of the build, set `default-features = false`, and choose `tls-ring` or `tls-no-provider`.
 //!
 //! # What a holder may believe
 //!
@@ -96,7 +94,7 @@ mod stream;
 pub mod testing;
 mod threads;
 mod timer;
-#[cfg(feature = "__tls")]
+#[cfg(feature = "tls-no-provider")]
 mod tls;
 mod users;
 pub mod watch;

@@ -136,19 +136,16 @@ fn read(files: &TlsFiles) -> Result<Certificates, String> {
     Ok(Certificates { roots, own: own.unwrap_or_default(), doubts })
 }
 
-/// Returns the cryptography that the crate's features select. It installs nothing for the process.
+/// Returns the program's cryptography, or else that of the crate's features. It installs nothing for the process.
 fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
     const BUILT_IN: &[fn() -> CryptoProvider] = &[
         #[cfg(feature = "tls-aws-lc")]
         tokio_rustls::rustls::crypto::aws_lc_rs::default_provider,
-        // Another crate may have turned on `tls` merely by leaving the defaults on.
-        #[cfg(all(feature = "tls", not(feature = "tls-aws-lc")))]
+        #[cfg(feature = "tls-ring")]
         #[allow(deprecated, reason = "the program's features have chosen ring")]
         tokio_rustls::rustls::crypto::ring::default_provider,
     ];
-    // A program with only `tls` may have installed a provider that has no algorithm in common with the nodes.
-    let prefers_installed = cfg!(feature = "tls-no-provider");
-    if prefers_installed && let Some(installed) = CryptoProvider::get_default() {
+    if let Some(installed) = CryptoProvider::get_default() {
         return Ok(Arc::clone(installed));
     }
     BUILT_IN.first().map(|make| Arc::new(make())).ok_or(

@@ -77,13 +77,13 @@ check_front_page() {
 
 # rkyv and rustls as they come. This build also finds any field of the protocol that lacks its wrapper.
 check_defaults() {
-    add_library '' tls-aws-lc
+    add_library '' default
     beside_secure_node 'host read lock connect lock'
 }
 
-# With the library's default provider, beside which a program must install its own.
+# With ring, beside which a program must install its own.
 check_wide_format() {
-    add_library rkyv/aligned,rkyv/big_endian,rkyv/pointer_width_64 default
+    add_library rkyv/aligned,rkyv/big_endian,rkyv/pointer_width_64 tls-ring
     beside_secure_node 'host read lock install connect lock'
 }
 

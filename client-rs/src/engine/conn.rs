@@ -181,7 +181,7 @@ async fn serve_stream(
             Stream::Plain(stream) => {
                 exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
             }
-            #[cfg(feature = "__tls")]
+            #[cfg(feature = "tls-no-provider")]
             Stream::Tls(stream) => {
                 let halves = tokio::io::split(stream);
                 exchange(engine, conn, addr, halves, Writers::TaskOnly, greeting).await

@@ -28,7 +28,7 @@ const HELLO_READ_LEN: usize = 1024;
 
 pub(super) enum Stream {
     Plain(TcpStream),
-    #[cfg(feature = "__tls")]
+    #[cfg(feature = "tls-no-provider")]
     Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
 }
 
@@ -36,7 +36,7 @@ impl Stream {
     pub(super) fn descriptor(&self) -> RawFd {
         match self {
             Self::Plain(stream) => stream.as_raw_fd(),
-            #[cfg(feature = "__tls")]
+            #[cfg(feature = "tls-no-provider")]
             Self::Tls(stream) => stream.get_ref().0.as_raw_fd(),
         }
     }
@@ -63,7 +63,7 @@ pub(super) async fn open(
     let report = |state| engine.lock().core.conn_reached(conn, state);
     report(StreamState::Open);
     stream.set_nodelay(true)?;
-    #[cfg(feature = "__tls")]
+    #[cfg(feature = "tls-no-provider")]
     if let Some(tls) = &keys.tls {
         report(StreamState::Encrypting);
         let stream = tls.connect(stream).await?;
@@ -80,9 +80,9 @@ pub(super) async fn open(
 
 /// Why a stream ended, or could not be opened.
 pub(super) fn explain(error: &io::Error) -> Failure {
-    #[cfg(feature = "__tls")]
+    #[cfg(feature = "tls-no-provider")]
     return crate::tls::explain(error);
-    #[cfg(not(feature = "__tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     Failure::unreachable(error.to_string())
 }
 
@@ -161,7 +161,7 @@ pub(super) async fn reach_with(
     let mut stream = open(engine, conn, &keys, at).await.map_err(|error| explain(&error))?;
     let greeting = match &mut stream {
         Stream::Plain(stream) => greet(engine, &keys, stream).await,
-        #[cfg(feature = "__tls")]
+        #[cfg(feature = "tls-no-provider")]
         Stream::Tls(stream) => greet(engine, &keys, stream).await,
     };
     let greeting = greeting.map_err(|error| explain(&error))?;

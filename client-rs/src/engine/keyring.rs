@@ -19,7 +19,7 @@ use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::shield::shielded;
 use crate::threads::Threads;
-#[cfg(feature = "__tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::tls::Tls;
 
 /// How often a client reads the files that identify it.
@@ -30,7 +30,7 @@ const READ_EVERY: Duration = Duration::from_secs(2);
 pub(super) struct Keys {
     pub(super) credentials: Credentials,
     /// If connections are encrypted.
-    #[cfg(feature = "__tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(super) tls: Option<Tls>,
 }
 
@@ -48,7 +48,7 @@ impl Keys {
         };
         update(&mut keys.credentials.token, files.token.as_deref(), read_token);
         update(&mut keys.credentials.secret, files.secret.as_deref(), read_secret);
-        #[cfg(feature = "__tls")]
+        #[cfg(feature = "tls-no-provider")]
         problems.extend(keys.tls.as_mut().and_then(|tls| tls.reread().err()));
         (keys, problems)
     }
@@ -70,11 +70,14 @@ pub(super) struct Keyring {
 }
 
 impl Keyring {
-    #[cfg_attr(not(feature = "__tls"), allow(clippy::unnecessary_wraps, reason = "TLS can fail"))]
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        allow(clippy::unnecessary_wraps, reason = "TLS can fail")
+    )]
     pub(super) fn open(config: &Config) -> Result<Self, Error> {
         let keys = Arc::new(Keys {
             credentials: config.credentials.clone(),
-            #[cfg(feature = "__tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: Tls::open(config)?,
         });
         let files = config.credential_files.clone();
@@ -105,7 +108,7 @@ impl Keyring {
     pub(super) fn reserve_for(&self, refused: &Keys) -> Option<Arc<Keys>> {
         let reserve = Arc::clone(&self.reserve());
         // A CA that was taken out of its file is not trusted again.
-        #[cfg(feature = "__tls")]
+        #[cfg(feature = "tls-no-provider")]
         if reserve.tls.as_ref().map(Tls::roots) != refused.tls.as_ref().map(Tls::roots) {
             return None;
         }

@@ -132,7 +132,7 @@ pub(super) enum Writers {
     Any,
     /// For TLS, which writes with `writev`. That raises SIGPIPE on a broken connection, and only the
     /// client's own thread in a C program blocks this signal.
-    #[cfg(any(test, feature = "__tls"))]
+    #[cfg(any(test, feature = "tls-no-provider"))]
     TaskOnly,
 }
 

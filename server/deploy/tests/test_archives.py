@@ -104,8 +104,7 @@ class FromGit(Isolated):
     def test_cargo_add(self):
         self.build("cargo", "new", "newcomer")
         program = self.home / "newcomer"
-        features = ["--no-default-features", "--features", "tls-aws-lc"]
-        self.build("cargo", "add", "--git", self.url, "leasehold", *features, cwd=program)
+        self.build("cargo", "add", "--git", self.url, "leasehold", cwd=program)
         (program / "src/main.rs").write_text(RUST)
         self.build("cargo", "build", cwd=program)
         self.start_node(self.unpack("leasehold") / "bin")

@@ -45,7 +45,7 @@ pub(super) enum Role {
 pub(crate) enum StreamState {
     Dialing,
     /// TCP has connected, and the TLS handshake has not ended.
-    #[cfg_attr(not(feature = "__tls"), allow(dead_code))]
+    #[cfg_attr(not(feature = "tls-no-provider"), allow(dead_code))]
     Encrypting,
     Open,
 }
