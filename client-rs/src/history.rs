@@ -49,8 +49,7 @@ pub struct History {
 }
 
 impl Client {
-    /// Reads the holds of a key or a prefix that have ended. Await the result. Nodes before 0.3.0
-    /// refuse with `unknown_kind`.
+    /// Reads the holds of a key or a prefix that have ended. Await the result.
     pub fn history(&self, target: WatchTarget) -> ReadHistory {
         let (client, target) = (self.clone(), target.0);
         ReadHistory { client, target, within_ms: u64::MAX, losses_only: false, limit: LIMIT }
@@ -151,14 +150,9 @@ impl ReadHistory {
             limit: limit.min(PAGE_LEN_MAX as usize) as u32,
             timeout_ms: 0,
         };
-        match self.client.inner.call(Some(shard), Request::History(request)).await {
-            Ok(Reply::History(reply)) => Ok(reply),
-            Ok(_) => Err(unexpected_reply().into()),
-            Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => {
-                let text = "a node is too old to answer about the past: upgrade all nodes to 0.3.0";
-                Err(Error::new(failure.code, text))
-            }
-            Err(failure) => Err(failure.into()),
+        match self.client.inner.call(Some(shard), Request::History(request)).await? {
+            Reply::History(reply) => Ok(reply),
+            _ => Err(unexpected_reply().into()),
         }
     }
 }

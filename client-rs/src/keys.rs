@@ -67,23 +67,19 @@ impl Client {
     pub async fn crash_of(&self, key: &str, token: Token) -> Result<Option<String>, Error> {
         let shard = Some(self.shard_of(key.as_bytes()));
         let request = CauseRequest { key: key.into(), token, timeout_ms: 0 };
-        match self.inner.call(shard, Request::Cause(request)).await {
-            Ok(Reply::Cause(reply)) => Ok(reply.cause),
-            Ok(_) => Err(unexpected_reply().into()),
-            Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => Ok(None),
-            Err(failure) => Err(failure.into()),
+        match self.inner.call(shard, Request::Cause(request)).await? {
+            Reply::Cause(reply) => Ok(reply.cause),
+            _ => Err(unexpected_reply().into()),
         }
     }
 
-    /// Returns a sentence about the capacity that an operator has set for a semaphore, if any. Nodes before
-    /// 0.8.0 tell of none.
+    /// Returns a sentence about the capacity that an operator has set for a semaphore, if any.
     pub async fn resizing_of(&self, key: &str) -> Result<Option<String>, Error> {
         self.crash_of(key, CauseRequest::OF_CAPACITY).await
     }
 
     /// Reads the values and remaining times of a key's waiters, such as an election's candidates. The
-    /// result has an entry for each of `info.waiters`: `None` if that waiter has left meanwhile, or if
-    /// the nodes run a release before 0.7.0.
+    /// result has an entry for each of `info.waiters`: `None` if that waiter has left meanwhile.
     pub async fn waiter_details(
         &self,
         info: &KeyInfo,
@@ -93,14 +89,11 @@ impl Client {
         }
         let shard = Some(self.shard_of(info.key.as_bytes()));
         let request = WaitersRequest { key: info.key.clone().into(), timeout_ms: 0 };
-        let found = match self.inner.call(shard, Request::Waiters(request)).await {
-            Ok(Reply::Waiters(reply)) => reply.waiters,
-            Ok(_) => return Err(unexpected_reply().into()),
-            Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => Vec::new(),
-            Err(failure) => return Err(failure.into()),
+        let Reply::Waiters(reply) = self.inner.call(shard, Request::Waiters(request)).await? else {
+            return Err(unexpected_reply().into());
         };
         let mut found: BTreeMap<_, _> =
-            found.into_iter().map(|it| ((it.lease, it.number), it)).collect();
+            reply.waiters.into_iter().map(|it| ((it.lease, it.number), it)).collect();
         Ok(info.waiters.iter().map(|it| found.remove(&(it.lease, it.number))).collect())
     }
 

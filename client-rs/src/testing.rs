@@ -52,8 +52,7 @@ impl TestNode {
     pub fn start_program_with_shards(program: impl AsRef<OsStr>, shards: u32) -> io::Result<Self> {
         let mut command = Command::new(&program);
         command.arg("test-node").stdin(Stdio::piped()).stdout(Stdio::piped());
-        // Servers before 0.7.0 lack the flag.
-        command.args((shards != 1).then(|| format!("--shards={shards}")));
+        command.arg(format!("--shards={shards}"));
         let mut process = command.spawn().map_err(|error| explain(program.as_ref(), &error))?;
         let mut answers = BufReader::new(process.stdout.take().expect("it is piped"));
         let address = read_line(&mut answers);
@@ -109,8 +108,7 @@ impl Drop for TestNode {
 }
 
 fn read_line(answers: &mut BufReader<ChildStdout>) -> io::Result<String> {
-    let ended =
-        "leaseholdd has exited; see its error output. A test node needs version 0.3.0 or newer";
+    let ended = "leaseholdd has exited; see its error output";
     answers.lines().next().unwrap_or_else(|| Err(io::Error::other(ended)))
 }
 

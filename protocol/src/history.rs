@@ -96,7 +96,7 @@ pub struct WaitStart {
 }
 
 /// The answer to a `History`.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryReply {
     /// The time of the answer.
     #[rkyv(with = Packed)]

@@ -8,13 +8,15 @@ use leasehold_core::lease::{NS_PER_MS, pad_ms};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{Event, EventKind};
+use leasehold_protocol::history::HistoryReply;
 use leasehold_protocol::ids::{
     ClusterId, HoldSetVersion, LeaseId, NodeId, Number, RequestId, ShardId, Token,
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{
-    ErrorReply, KeyInfo, KeysReply, LeaderHint, NodeAddress, NodeStatus, OutcomeReply, RenewReply,
-    RenewResult, Reply, Role, ServerHello, SessionsReply, ShardStatus, StatusReply,
+    CauseReply, ErrorReply, KeyInfo, KeysReply, LeaderHint, NodeAddress, NodeStatus, OutcomeReply,
+    RenewReply, RenewResult, Reply, Role, ServerHello, SessionsReply, ShardStatus, StatusReply,
+    WaitersReply,
 };
 use leasehold_protocol::request::{Freshness, RenewItem, Request, ShortenRequest};
 use leasehold_protocol::watch::{
@@ -26,15 +28,6 @@ use crate::{Faults, nth};
 /// A reply and where it goes: connection and request.
 pub type Addressed = (u64, RequestId, Reply);
 
-/// Which requests a node knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Release {
-    /// It can neither abandon nor shorten a lease.
-    First,
-    /// It can do both.
-    Current,
-}
-
 /// See the module.
 pub struct Authority {
     /// The state machine.
@@ -43,8 +36,6 @@ pub struct Authority {
     pub cluster: ClusterId,
     /// Client addresses, told in the handshake; node ids count from 1.
     pub addrs: Vec<String>,
-    /// The first, unless a test chooses another.
-    pub release: Release,
     /// If set, it collects the events of the state machine.
     pub journal: Option<Vec<Event>>,
     /// How many commands a real log would have.
@@ -82,7 +73,6 @@ impl Authority {
             state: State::new(ShardId(0)),
             cluster: ClusterId([7; 16]),
             addrs,
-            release: Release::First,
             journal: None,
             commands: 0,
             deadlines: BTreeMap::new(),
@@ -281,16 +271,12 @@ impl Authority {
                 Some(holds) => Reply::Holds(holds),
                 None => error(ErrorCode::LEASE_DEAD),
             },
-            Request::Abandon(body) if self.release == Release::Current => {
-                done(self.apply(&Command::Expire { lease: body.lease }, now))
-            }
-            Request::AbandonLater(body) if self.release == Release::Current => {
+            Request::Abandon(body) => done(self.apply(&Command::Expire { lease: body.lease }, now)),
+            Request::AbandonLater(body) => {
                 let lease = body.abandon.lease;
                 self.shorten(lease, body.remaining_ms, Command::Expire { lease }, now)
             }
-            &Request::Shorten(ShortenRequest { lease, secret, remaining_ms, close, .. })
-                if self.release == Release::Current =>
-            {
+            &Request::Shorten(ShortenRequest { lease, secret, remaining_ms, close, .. }) => {
                 let end = if close {
                     Command::Close { lease, secret }
                 } else {
@@ -298,6 +284,9 @@ impl Authority {
                 };
                 self.shorten(lease, remaining_ms, end, now)
             }
+            Request::Cause(_) => Reply::Cause(CauseReply { cause: None }),
+            Request::Waiters(_) => Reply::Waiters(WaitersReply { waiters: Vec::new() }),
+            Request::History(_) => Reply::History(HistoryReply::default()),
             Request::Backup(_) => error(ErrorCode::BACKUP_GONE),
             Request::Status(_) => self.status(),
             Request::Transfer(_) => Reply::Transferred,
@@ -308,12 +297,6 @@ impl Authority {
             | Request::Label(_)
             | Request::Load(_)
             | Request::Access(_)
-            | Request::Abandon(_)
-            | Request::Shorten(_)
-            | Request::AbandonLater(_)
-            | Request::Cause(_)
-            | Request::Waiters(_)
-            | Request::History(_)
             | Request::Members(_)
             | Request::MemberChange(_)
             | Request::GroupStep(_) => error(ErrorCode::UNKNOWN_KIND),

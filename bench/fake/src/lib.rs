@@ -5,7 +5,7 @@
 mod authority;
 mod server;
 
-pub use authority::{Addressed, Authority, Release, error};
+pub use authority::{Addressed, Authority, error};
 pub use server::TestServer;
 
 /// Faults that make the node incorrect or only unreliable.

@@ -27,7 +27,7 @@ class TestNode:
 
     def __init__(self, *, shards: int = 1) -> None:
         program = os.environ.get("LEASEHOLDD") or "leaseholdd"
-        flags = [] if shards == 1 else [f"--shards={shards}"]  # Servers before 0.7.0 lack it.
+        flags = [f"--shards={shards}"]
         try:
             self._process = subprocess.Popen(
                 [program, "test-node", *flags],

@@ -9,13 +9,11 @@ use serde_json::{Value, json};
 use super::exit::CliError;
 use super::options::Options;
 use super::output::Table;
-use super::policy::name_old_nodes;
 use super::times::{brief, utc};
 use super::{hint, say};
 
 pub(super) async fn run(options: &Options) -> Result<ExitCode, CliError> {
-    let listed = options.connect().await?.admin().credentials().await;
-    let listed = listed.map_err(|error| name_old_nodes(error.into()))?;
+    let listed = options.connect().await?.admin().credentials().await?;
     if options.json {
         let object = json!({
             "ok": true,

@@ -9,7 +9,6 @@ use serde_json::json;
 use super::confirm::Confirm;
 use super::exit::CliError;
 use super::options::Options;
-use super::policy::name_old_nodes;
 use super::say;
 use super::times::brief;
 
@@ -39,8 +38,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     confirm.ask(&format!("This ends all sessions of {identity}: {then}."))?;
     let request = client.admin().end_sessions(identity.clone(), reason);
     let ended = if now { request.immediately() } else { request }.await;
-    let EndedSessions { leases, holds, waits, longest_ms } =
-        ended.map_err(|error| name_old_nodes(error.into()))?;
+    let EndedSessions { leases, holds, waits, longest_ms } = ended?;
     let counts = format!("{identity}: leases ended: {leases}, holds: {holds}, waits: {waits}");
     say(&if options.json {
         let object = json!({

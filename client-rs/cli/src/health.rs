@@ -124,9 +124,9 @@ pub(super) struct Reported {
     /// The cluster's name.
     pub(super) name: String,
     pub(super) status: ClusterStatus,
-    /// `None` if only nodes before 0.4.0 answer.
+    /// `None` if that request has failed.
     pub(super) health: Option<ClusterHealth>,
-    /// Why the health is not confirmed, if a node of 0.6.0 or later says so.
+    /// Why the health is not confirmed.
     pub(super) doubts: Option<String>,
     /// Whether every shard has the rules of 0.6.0, if the node that has answered knows.
     has_old_rules: Option<bool>,
@@ -158,15 +158,10 @@ impl Reported {
         })
     }
 
-    /// Returns the oldest release that knows the cluster's rules. Nodes before 0.8.0 do not tell.
+    /// Returns the oldest release that knows the cluster's rules.
     pub(super) fn rollback_release(&self) -> Option<&'static str> {
-        if self.has_old_rules? {
-            return Some("0.6.0");
-        }
-        let would_tell =
-            |version: &str| !(1..8).any(|minor| version.starts_with(&format!("0.{minor}.")));
-        let all_would_tell = self.status.nodes.iter().all(|node| would_tell(&node.version));
-        (self.health.is_some() && all_would_tell).then_some("0.7.0")
+        self.health.as_ref()?;
+        Some(if self.has_old_rules? { "0.6.0" } else { "0.7.0" })
     }
 
     fn note_other_cluster(&mut self, node: NodeId) {

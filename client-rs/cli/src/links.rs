@@ -14,7 +14,7 @@ const SILENT_MS: u32 = 1_000;
 
 pub(super) fn show(health: Option<&ClusterHealth>) -> Result<(), CliError> {
     say("")?;
-    let Some(health) = health else { return say("nodes before 0.4.0 do not measure their links") };
+    let Some(health) = health else { return say("no node has reported its links") };
     let mut table = Table::new(&["FROM", "TO", "ROUND TRIP", "LOSS"]);
     for report in &health.nodes {
         for link in &report.links {

@@ -71,17 +71,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         Verb::Apply(args) => apply(options, &args).await,
         Verb::Show { permissions } => show(options, permissions).await,
     };
-    done.map(|()| ExitCode::SUCCESS).map_err(name_old_nodes)
-}
-
-/// Explains the refusal of a node that does not know requests about access.
-pub(super) fn name_old_nodes(error: CliError) -> CliError {
-    match error {
-        CliError::Failed(error) if error.code() == ErrorCode::UNKNOWN_KIND => {
-            Error::new(error.code(), "a node runs a release before 0.4.0; upgrade it first").into()
-        }
-        error => error,
-    }
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError> {

@@ -72,10 +72,7 @@ impl Facts {
 pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Facts, Error> {
     let read = client.get(key).await?;
     let latest = client.history(WatchTarget::key(read.info.key.as_str())).limit(1);
-    let past = match latest.clone().losses().await {
-        Err(error) if error.code() == ErrorCode::UNKNOWN_KIND => History::default(),
-        past => past?,
-    };
+    let past = latest.clone().losses().await?;
     let (mut crash, mut was_minimum_hold, mut is_unexplained) = (None, false, false);
     if let Some(end) = &read.info.last_end
         && matches!(end.reason, EndReason::LeaseExpired | EndReason::SessionClosed)

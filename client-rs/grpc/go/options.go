@@ -74,8 +74,7 @@ func MinHold(d time.Duration) LockOption {
 }
 
 // LockDelay keeps the key taken for d, at most 60 s, after the lock is lost or abandoned. It is for
-// resources that cannot check fencing tokens. No delay follows a release. With a gateway before
-// 0.4.0, the call fails with the code "unsupported_version".
+// resources that cannot check fencing tokens. No delay follows a release.
 func LockDelay(d time.Duration) LockOption {
 	return LockOption{func(w *want) error {
 		if d < 0 || d > time.Minute {

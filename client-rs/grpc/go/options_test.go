@@ -118,7 +118,7 @@ func TestEarlyReleaseKeepsTheRestOfTheMinimumHold(t *testing.T) {
 	lock := Receive(t, pending)
 	f.advance(time.Second)
 	result := Async(lock.Release)
-	f.next("ReleaseLater", &later).done <- unimplemented // an old gateway lets the lock expire
+	f.next("ReleaseLater", &later).reply(&pb.ReleaseResponse{})
 	Is(t, Receive(t, result), nil)
 	Equal(t, acquire.Ttl.AsDuration(), 8*time.Second)
 	Equal(t, later.Delay.AsDuration(), 7*time.Second)

@@ -75,9 +75,6 @@ func (l *Lock) sendRelease(ctx context.Context, g *gateway, delay time.Duration,
 	}
 	request := &pb.ReleaseLaterRequest{Handle: l.grant().Handle, Delay: durationpb.New(delay)}
 	_, err := invoke(ctx, g, g.ReleaseLater, request)
-	if isUnimplemented(err) {
-		return nil // the lock expires, which takes at least as long
-	}
 	return err
 }
 

@@ -1,5 +1,5 @@
 //! Changing who may use the cluster: its access policy, the credentials in use, and the end of an
-//! identity's sessions. Nodes before 0.4.0 refuse all of this with `unknown_kind`.
+//! identity's sessions.
 
 use std::collections::VecDeque;
 use std::future::IntoFuture;
@@ -52,15 +52,13 @@ impl Admin {
     }
 
     /// Returns the lost clusters from which the policy descends, each with the last of its editions that
-    /// was inherited. Nodes before 0.7.0 know of none.
+    /// was inherited.
     pub async fn policy_ancestors(
         &self,
     ) -> Result<Vec<(leasehold_protocol::ids::ClusterId, u64)>, Error> {
-        match self.access(ShardId(0), AccessAction::Ancestors).await {
-            Ok(AccessReply::Ancestors(ancestors)) => Ok(ancestors),
-            Ok(_) => Err(unexpected_reply().into()),
-            Err(error) if error.code() == ErrorCode::MALFORMED => Ok(Vec::new()),
-            Err(error) => Err(error),
+        match self.access(ShardId(0), AccessAction::Ancestors).await? {
+            AccessReply::Ancestors(ancestors) => Ok(ancestors),
+            _ => Err(unexpected_reply().into()),
         }
     }
 

@@ -73,8 +73,7 @@ impl Admin {
         }
     }
 
-    /// The sick nodes and links that one node knows of, and how many more nodes may fail. A node
-    /// before 0.4.0 refuses this with `unknown_kind`.
+    /// The sick nodes and links that one node knows of, and how many more nodes may fail.
     pub async fn health(&self) -> Result<ClusterHealth, Error> {
         match self.client.inner.call(None, Request::Health).await? {
             Reply::Health(reply) => Ok(reply),
@@ -83,7 +82,7 @@ impl Admin {
     }
 
     /// The clients that have sent the most requests in the last seconds. With permissions, only an
-    /// administrator sees those of other identities. A node before 0.10.0 refuses this with `unknown_kind`.
+    /// administrator sees those of other identities.
     pub async fn load(&self) -> Result<ClusterLoad, Error> {
         match self.client.inner.call(None, Request::Load(LoadRequest::default())).await? {
             Reply::Load(reply) => Ok(reply),

@@ -382,12 +382,8 @@ impl Core {
         if !matches!((answer, &result), (Some(answer), Ok(reply)) if confirms_acks(answer, reply)) {
             self.put_back_acks(tag.acks);
         }
-        // A lease that older nodes cannot abandon or shorten is closed or expires instead.
-        let is_unsupported =
-            result.as_ref().is_err_and(|failure| failure.code == ErrorCode::UNKNOWN_KIND);
         if let Err(failure) = &result
             && tag.owner.gives_back()
-            && !is_unsupported
         {
             self.unconfirmed.get_or_insert_with(|| failure.clone());
         }

@@ -187,10 +187,7 @@ impl Core {
     }
 
     pub(super) fn end_is_unconfirmed(&mut self, key: LeaseKey, failure: Failure) {
-        // A lease that older nodes cannot abandon or shorten expires instead.
-        let is_expected = failure.code == ErrorCode::UNKNOWN_KIND;
-        if !is_expected && let Some(owner) = self.owner_of_lease(key).filter(|owner| owner.closing)
-        {
+        if let Some(owner) = self.owner_of_lease(key).filter(|owner| owner.closing) {
             owner.failure.get_or_insert(failure);
         }
     }

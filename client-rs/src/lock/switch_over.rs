@@ -76,7 +76,7 @@ impl Client {
         }
     }
 
-    /// Leaves out the waiters that are known to be gone. Nodes of 0.7.0 tell of none.
+    /// Leaves out the waiters that are known to be gone.
     async fn living<'a>(&self, key: &[u8], waiters: Vec<&'a Waiter>) -> Vec<&'a Waiter> {
         let mut trials = Vec::new();
         for waiter in &waiters {
@@ -111,10 +111,6 @@ impl Client {
 
 fn explain(error: Error) -> Error {
     match error.code() {
-        // Earlier nodes cannot decode the command.
-        ErrorCode::MALFORMED => {
-            Error::new(ErrorCode::UNSUPPORTED_VERSION, "a switch-over needs 0.7.0 on every node")
-        }
         ErrorCode::NOT_QUEUED => {
             error.with_message("the successor is not among the first 256 waiters of the key")
         }

@@ -262,13 +262,8 @@ async fn abandon(
 ) -> Result<(), Error> {
     check_shard(&client, shard)?;
     let request = AbandonRequest { shard, lease, secret, cause: cause.into(), timeout_ms: 0 };
-    match client.inner.call(Some(shard), Request::Abandon(request)).await {
-        Ok(_) => Ok(()),
-        Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => {
-            Err(Error::new(failure.code, "a node of the cluster is older than version 0.2.0"))
-        }
-        Err(failure) => Err(failure.into()),
-    }
+    client.inner.call(Some(shard), Request::Abandon(request)).await?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The clients that send the most requests, as the nodes have counted them.
 
 use leasehold::admin::{ClientLoad, ClusterLoad, Requests};
-use leasehold::error::ErrorCode;
 use leasehold::ids::NodeId;
 use leasehold::{Client, Error};
 use serde_json::{Value, json};
@@ -11,14 +10,7 @@ use crate::output::Table;
 
 /// Returns at most `limit` clients. The remainder counts as `others`.
 pub(super) async fn busiest(client: &Client, limit: usize) -> Result<ClusterLoad, Error> {
-    let mut load = client.admin().load().await.map_err(|error| match error.code() {
-        ErrorCode::UNKNOWN_KIND => Error::new(
-            error.code(),
-            "the node that has answered is too old to count its clients' requests; upgrade all nodes \
-             to 0.10.0 or later",
-        ),
-        _ => error,
-    })?;
+    let mut load = client.admin().load().await?;
     for hidden in load.clients.split_off(limit.min(load.clients.len())) {
         load.others += hidden.per_second;
     }
@@ -33,10 +25,8 @@ pub(super) fn summary(load: &ClusterLoad) -> String {
     }
     let Requests { all, reads, refused } = total;
     let mut parts = vec![format!("requests per second: {all}, reads: {reads}, refused: {refused}")];
-    for (nodes, why) in [(&load.too_old, "older than 0.10.0"), (&load.unanswered, "no answer")] {
-        if !nodes.is_empty() {
-            parts.push(format!("the clients of {} are missing ({why})", list(nodes)));
-        }
+    if !load.unanswered.is_empty() {
+        parts.push(format!("the clients of {} are missing (no answer)", list(&load.unanswered)));
     }
     parts.join("; ")
 }
@@ -77,6 +67,5 @@ pub(super) fn json(load: &ClusterLoad) -> Value {
         "clients": load.clients.iter().map(describe).collect::<Value>(),
         "others": figures(load.others),
         "unanswered_nodes": ids(&load.unanswered),
-        "too_old_nodes": ids(&load.too_old),
     })
 }

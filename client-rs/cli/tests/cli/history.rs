@@ -230,13 +230,3 @@ fn slow_a_tenant_sees_only_the_past_of_its_keys() {
     assert_eq!(real.run(&["history", "--losses", "bb"]).status.code(), Some(123));
     assert_eq!(real.run(&["history", "--losses", "b", "--prefix"]).status.code(), Some(123));
 }
-
-#[test]
-fn a_node_without_a_history_is_named_as_too_old() {
-    let server = TestServer::start();
-    for arguments in [&["history", "k"][..], &["watch", "k", "--from", "1m"]] {
-        let output = run(&server, arguments);
-        assert!(!output.status.success() && text(&output.stderr).contains("upgrade all nodes"));
-    }
-    exits(&server, 0, &["why", "k"]);
-}

@@ -137,10 +137,7 @@ func (n *Node) Close() {
 // startServer starts a node that stops at the end of its standard input.
 func (n *Node) startServer(program string, shards int) error {
 	var log strings.Builder
-	cmd := exec.Command(program, "test-node")
-	if shards != 1 { // servers before 0.7.0 lack the flag
-		cmd.Args = append(cmd.Args, fmt.Sprint("--shards=", shards))
-	}
+	cmd := exec.Command(program, "test-node", fmt.Sprint("--shards=", shards))
 	cmd.Stderr = &log
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {

@@ -19,7 +19,7 @@ mod task;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use leasehold_fake::{Release, error};
+use leasehold_fake::error;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::request::{CommandRequest, Request};
@@ -71,7 +71,6 @@ impl Program {
         sim.calm = true;
         sim.shards = plan.shards;
         sim.inbox = Some(VecDeque::new());
-        sim.authority.release = Release::Current;
         sim.authority.journal = Some(Vec::new());
         let judge = Judge::new(is_traced);
         judge.trace(format_args!("{plan:?}"));

@@ -62,10 +62,7 @@ public final class TestNode implements AutoCloseable {
      */
     public static TestNode startWithShards(int shards) throws IOException, InterruptedException {
         String program = System.getenv().getOrDefault("LEASEHOLDD", "");
-        var builder = new ProcessBuilder(program.isEmpty() ? PROGRAM : program, "test-node");
-        if (shards != 1) {
-            builder.command().add("--shards=" + shards); // Servers before 0.7.0 lack the flag.
-        }
+        var builder = new ProcessBuilder(program.isEmpty() ? PROGRAM : program, "test-node", "--shards=" + shards);
         Process process;
         try {
             process = builder.redirectError(ProcessBuilder.Redirect.INHERIT).start();
