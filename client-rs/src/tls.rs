@@ -27,7 +27,6 @@ use tokio_rustls::rustls::{
 use self::fork::without_fork;
 use crate::config::{Config, TlsFiles, anchored};
 use crate::error::{Error, Failure, invalid_config};
-use crate::shield::shielded;
 
 /// Number of digits of a cluster's id.
 const ID_LEN: usize = 32;
@@ -46,8 +45,6 @@ pub(crate) struct Tls {
 struct Certificates {
     roots: Vec<CertificateDer<'static>>,
     own: Vec<CertificateDer<'static>>,
-    /// Warnings about what was skipped.
-    doubts: Vec<String>,
 }
 
 impl PartialEq for Tls {
@@ -76,7 +73,7 @@ impl Tls {
     /// Reads the files again. If they cannot be used together, nothing changes.
     pub(crate) fn reread(&mut self) -> Result<(), String> {
         let new = read(&self.files)?;
-        if (&new.roots, &new.own) != (&self.certificates.roots, &self.certificates.own) {
+        if new != self.certificates {
             self.config = load(&self.files, &new)?;
             self.certificates = new;
         }
@@ -123,17 +120,14 @@ fn ca_of(files: &TlsFiles) -> Result<&Path, &'static str> {
 }
 
 fn read(files: &TlsFiles) -> Result<Certificates, String> {
-    let mut doubts = Vec::new();
-    let mut read = |path: &Path, reader: fn(&Path) -> Result<pem::Certificates, String>| {
-        let about = |text| format!("{}: {text}", path.display());
-        let read = reader(path).map_err(about)?;
-        doubts.extend(read.doubt.map(about));
-        Ok::<_, String>(read.found)
+    let about = |path: &Path, why| format!("{}: {why}", path.display());
+    let ca = ca_of(files)?;
+    let roots = pem::certificates(ca).map_err(|why| about(ca, why))?;
+    let own = match &files.certificate {
+        Some((own, _)) => pem::own_certificates(own).map_err(|why| about(own, why))?,
+        None => Vec::new(),
     };
-    let roots = read(ca_of(files)?, pem::certificates)?;
-    let own = files.certificate.as_ref().map(|(own, _)| read(own, pem::own_certificates));
-    let own = own.transpose()?;
-    Ok(Certificates { roots, own: own.unwrap_or_default(), doubts })
+    Ok(Certificates { roots, own })
 }
 
 /// Returns the program's cryptography, or else that of the crate's features. It installs nothing for the process.
@@ -192,7 +186,6 @@ fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfi
     };
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    shielded(|| certificates.doubts.iter().for_each(|doubt| tracing::warn!("{doubt}")));
     Ok(Arc::new(config))
 }
 

@@ -30,10 +30,7 @@ pub(crate) struct Tls {
 
 impl Tls {
     pub(crate) fn open(cert: PathBuf, key: PathBuf) -> Result<Arc<Self>, String> {
-        let (acceptor, doubt) = load(&cert, &key)?;
-        if let Some(doubt) = doubt {
-            tracing::warn!("{}", printable(&doubt));
-        }
+        let acceptor = load(&cert, &key)?;
         let (acceptor, reading) = (watch::Sender::new(acceptor), Arc::default());
         Ok(Arc::new(Self { cert, key, acceptor, reading }))
     }
@@ -58,18 +55,14 @@ impl Tls {
     /// Reads the files now, and logs the result.
     pub(crate) fn reload(&self) {
         match self.read() {
-            Ok(None) => tracing::info!("the certificate was read again"),
-            Ok(Some(doubt)) => {
-                tracing::warn!("the certificate was read again; {}", printable(&doubt));
-            }
+            Ok(()) => tracing::info!("the certificate was read again"),
             Err(why) => warn_of(&why),
         }
     }
 
-    fn read(&self) -> Result<Option<String>, String> {
-        let (acceptor, doubt) = load(&self.cert, &self.key)?;
-        self.acceptor.send_replace(acceptor);
-        Ok(doubt)
+    fn read(&self) -> Result<(), String> {
+        self.acceptor.send_replace(load(&self.cert, &self.key)?);
+        Ok(())
     }
 }
 
@@ -77,32 +70,25 @@ fn warn_of(failure: &str) {
     tracing::warn!("the old certificate stays in use: {}", printable(failure));
 }
 
-/// Returns also a warning about the certificate's file.
-fn load(cert: &Path, key: &Path) -> Result<(TlsAcceptor, Option<String>), String> {
+fn load(cert: &Path, key: &Path) -> Result<TlsAcceptor, String> {
     let about = |path: &Path, why: &dyn Display| format!("{}: {why}", path.display());
     let chain = pem::own_certificates(cert).map_err(|why| about(cert, &why))?;
-    let doubt = chain.doubt.map(|doubt| about(cert, &doubt));
     let private = pem::private_key(key).map_err(|why| about(key, &why))?;
     let provider = Arc::new(aws_lc_rs::default_provider());
     // The first random bytes of a process can take 0.1 s, which no handshake should wait for.
     provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
-    let own =
-        CertifiedKey::from_der(chain.found, private, &provider).map_err(|error| match error {
-            Error::InconsistentKeys(_) => {
-                about(key, &format_args!("it is not the key of {}", cert.display()))
-            }
-            Error::InvalidCertificate(why) => {
-                about(cert, &format_args!("it cannot be used: {why}"))
-            }
-            _ => {
-                about(key, &format_args!("it is damaged or not supported; {}", pem::SUPPORTED_KEYS))
-            }
-        })?;
+    let own = CertifiedKey::from_der(chain, private, &provider).map_err(|error| match error {
+        Error::InconsistentKeys(_) => {
+            about(key, &format_args!("it is not the key of {}", cert.display()))
+        }
+        Error::InvalidCertificate(why) => about(cert, &format_args!("it cannot be used: {why}")),
+        _ => about(key, &format_args!("it is damaged or not supported; {}", pem::SUPPORTED_KEYS)),
+    })?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok((TlsAcceptor::from(Arc::new(config)), doubt))
+    Ok(TlsAcceptor::from(Arc::new(config)))
 }

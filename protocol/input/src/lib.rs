@@ -2,7 +2,7 @@
 //!
 //! The server, the command line and the libraries all read through this crate. It accepts the ways
 //! in which editors and shells save the same content, and refuses or reports what it would have to
-//! guess. What an earlier release accepted keeps its meaning.
+//! guess.
 //!
 //! An error is a short sentence for people. It does not name the file, which the caller knows, and
 //! never quotes a secret.

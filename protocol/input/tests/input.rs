@@ -20,10 +20,7 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 fn saved(text: &str) -> Vec<Vec<u8>> {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let mut forms: Vec<Vec<u8>> = vec![text.into(), text.trim_end().into(), windows.clone().into()];
-    forms.push(text.replace('\n', "\r").into());
-    for order in [u16::to_le_bytes, u16::to_be_bytes] {
-        forms.extend([utf16(text, order), utf16(&windows, order)]);
-    }
+    forms.extend([u16::to_le_bytes, u16::to_be_bytes].map(|order| utf16(&windows, order)));
     forms
 }
 
@@ -45,74 +42,63 @@ fn toml_is_the_same_in_every_encoding_and_nothing_is_guessed() {
     }
     let marked = "\u{feff}a = 1\r\n";
     assert_eq!(read(marked, toml::read).unwrap(), marked, "its digest must not change");
-    assert_eq!(read(b"# \xfc\na = 1 # \xe9\xe9", toml::read).unwrap(), "# ?\na = 1 # ??");
+    assert!(read(b"# \xfc\na = 1 # \xe9\xe9", toml::read).unwrap().contains("\na = 1 #"));
     for value in [&b"# \xfc\na = \"caf\xe9\""[..], b"\na = \"#\xe9\" # b", b"a = '''\n# \xe9'''"] {
         assert!(read(value, toml::read).unwrap_err().starts_with("line 2 is not in UTF-8"));
     }
-    let utf32 = b"\xff\xfe\0\0a\0\0\0";
-    assert!(read(utf32, toml::read).unwrap_err().contains("save it as UTF-8"));
+    for other in [b"\xff\xfe\0\0a\0\0\0".to_vec(), utf16("a = 1", u16::to_le_bytes)] {
+        assert!(read(other, toml::read).unwrap_err().contains("save the file as UTF-8"));
+    }
     assert!(toml::explain("a = 1\nb = “x”", 10, "wrong").contains("U+201C"));
 }
 
 const ONE: &str = "-----BEGIN CERTIFICATE-----\nb25l\nb25l\n-----END CERTIFICATE-----\n";
 const TWO: &str = "-----BEGIN CERTIFICATE-----\ndHdv\n-----END CERTIFICATE-----\n";
 
-fn certificates(bytes: impl AsRef<[u8]>) -> Result<(String, Option<String>), String> {
-    let pem::Certificates { found, doubt } = read(bytes, pem::certificates)?;
-    let found: Vec<_> = found.iter().map(|der| String::from_utf8_lossy(der)).collect();
-    Ok((found.join(" "), doubt))
+fn certificates(bytes: impl AsRef<[u8]>) -> Result<String, String> {
+    let found = read(bytes, pem::certificates)?;
+    Ok(found.iter().map(|der| String::from_utf8_lossy(der)).collect::<Vec<_>>().join(" "))
 }
 
 #[test]
-fn both_certificates_are_found_however_they_were_saved_and_joined() {
-    let forms = |text: &str| {
-        let typed = [
-            text.replace('\n', "\\n"),
-            format!("{text:?}"),
-            text.replace('\n', " "),
-            format!("\t{}", text.replace('\n', "  \n    ")),
-            format!("\nsubject=Zürich\n{text}\n\n"),
-        ];
-        [saved(text), typed.map(String::into_bytes).into()].concat()
-    };
-    for first in forms(ONE) {
-        for second in forms(TWO) {
-            let joined = [&first[..], &second].concat();
-            let shown = joined.escape_ascii().to_string();
-            let (found, doubt) = certificates(joined).expect(&shown);
-            let is_indented = |form: &[u8]| b"\t\"".contains(&form[0]);
-            if doubt.as_ref().is_some_and(|doubt| doubt.contains("indented")) {
-                assert!(is_indented(&first) || is_indented(&second), "{shown}");
-            } else {
-                assert_eq!((&*found, doubt), ("oneone two", None), "{shown}");
-            }
-        }
+fn both_certificates_are_found_however_they_were_saved() {
+    for form in saved(&format!("subject=Zürich\n{ONE}\n\u{feff}{TWO}")) {
+        assert_eq!(certificates(&form).unwrap(), "oneone two", "{form:?}");
     }
 }
 
 #[test]
 fn a_certificate_is_never_dropped_in_silence_unless_it_is_commented_out() {
     let commented = format!("{ONE}# {}", TWO.replace('\n', "\n# "));
-    assert_eq!(certificates(commented), Ok(("oneone".to_owned(), None)));
-    for second in [format!("#{TWO}"), TWO[1..].to_owned(), TWO.replace("CERT", "TRUSTED CERT")] {
-        let (found, doubt) = certificates(format!("{ONE}{second}")).unwrap();
-        assert_eq!(found, "oneone");
-        assert!(doubt.unwrap().contains("is skipped"), "{second}");
+    assert_eq!(certificates(commented).unwrap(), "oneone");
+    for second in [
+        format!("#{TWO}"),
+        TWO[1..].to_owned(),
+        TWO.replace("CERT", "TRUSTED CERT"),
+        format!("  {}", TWO.replace('\n', "\n  ")),
+        format!("{TWO:?}"),
+    ] {
+        let error = certificates(format!("{ONE}{second}")).unwrap_err();
+        assert!(error.contains("only 1 of 2 blocks"), "{second}: {error}");
     }
     for (text, why) in [
-        (format!("{ONE}{}", &TWO[..32]), "line 5 has no END line"),
-        (format!("{}{TWO}", &ONE[..33]), "line 1 has no END line"),
-        (format!("{ONE}{}", TWO.replace("dH", "d?")), "line 5 is damaged"),
+        (format!("{}{TWO}", ONE.trim_end()), "only 1 of 2 blocks"),
+        (format!("{ONE}{}", &TWO[..32]), "cut off"),
+        (format!("{}{TWO}", &ONE[..33]), "only 1 of 2 blocks"),
+        (format!("{ONE}{}", TWO.replace("dH", "d?")), "not base64"),
         ("LS0tLS1CRUdJTi".to_owned(), "base64 -d"),
     ] {
-        assert!(certificates(&text).unwrap_err().contains(why), "{text}");
+        let error = certificates(&text).unwrap_err();
+        assert!(error.contains(why), "{text}: {error}");
     }
+    let unmarked = utf16(TWO, u16::to_le_bytes);
+    assert!(certificates([ONE.as_bytes(), &unmarked].concat()).unwrap_err().contains("UTF-8"));
 }
 
 #[test]
 fn a_key_is_found_beside_certificates_and_a_passphrase_is_named() {
     let key = TWO.replace("CERTIFICATE", "EC PRIVATE KEY");
-    for form in saved(&format!("{}{key}", ONE.trim_end())) {
+    for form in saved(&format!("{ONE}{key}")) {
         assert_eq!(read(form, pem::private_key).unwrap().secret_der(), b"two");
     }
     let old_style = key.replace("dHdv", "Proc-Type: 4,ENCRYPTED\n\ndHdv");

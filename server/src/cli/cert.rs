@@ -317,7 +317,7 @@ fn read_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
         format!("{}: {why}{hint}", path.display())
     };
     let read = pem::certificates(&certificate_path).map_err(|why| unread(&certificate_path, why));
-    let der = read?.found.swap_remove(0);
+    let der = read?.swap_remove(0);
     let key = pem::private_key(&key_path).map_err(|why| unread(&key_path, why))?;
     let key = KeyPair::try_from(&key)
         .map_err(|_| format!("{}: the key is damaged or not supported", key_path.display()))?;

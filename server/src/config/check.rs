@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use leasehold_backup::Folder;
-use leasehold_input::{file, pem, secret, show};
+use leasehold_input::{file, secret, show};
 use leasehold_protocol::limits::MEMBERS_MAX;
 use leasehold_protocol::limits::TTL_MS_MIN;
 use leasehold_protocol::member::SEATS;
@@ -124,12 +124,6 @@ impl Config {
             doubts.push(format!(
                 "secret-file: the file {doubt}; every node and operator needs the very same bytes"
             ));
-        }
-        for (key, path) in [("tls-ca", &process.tls_ca), ("tls-cert", &process.tls_cert)] {
-            let path =
-                path.as_deref().filter(|path| self.tls_mode() != Mode::Off && path.is_file());
-            let doubt = path.and_then(|path| pem::certificates(path).ok()?.doubt);
-            doubts.extend(doubt.map(|doubt| format!("{key}: {doubt}")));
         }
         doubts
     }

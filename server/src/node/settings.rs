@@ -93,7 +93,7 @@ pub(super) fn policy(edition: u64) -> Setting {
 /// Describes the trusted CAs, in any order, as their file has them now.
 pub(crate) fn authorities(config: &Config) -> Option<Setting> {
     let file = config.process.tls_ca.as_deref()?;
-    let mut digests: Vec<_> = pem::certificates(file).ok()?.found.iter().map(digest).collect();
+    let mut digests: Vec<_> = pem::certificates(file).ok()?.iter().map(digest).collect();
     digests.sort_unstable();
     digests.dedup();
     let digest = digests.iter().fold(0, |all, one| all ^ one);

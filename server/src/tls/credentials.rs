@@ -119,11 +119,11 @@ impl Credentials {
         // The first random bytes of a process can take 0.1 s, which no handshake should wait for.
         provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
         let mut problems = Problems(Vec::new());
-        let cas = pem::certificates(&files.ca).map(|read| read.found);
+        let cas = pem::certificates(&files.ca);
         let cas = problems.unless_ok(cas.map_err(|why| wrong("tls-ca", &files.ca, why)));
         let roots = cas.as_ref().and_then(|cas| problems.unless_ok(trust(cas, &files.ca)));
         let roots = roots.map(Arc::new);
-        let chain = pem::own_certificates(&files.cert).map(|read| read.found);
+        let chain = pem::own_certificates(&files.cert);
         let chain = problems.unless_ok(chain.map_err(|why| wrong("tls-cert", &files.cert, why)));
         let key = problems.unless_ok(read_key(&files.key));
         let expiry = chain.as_ref().zip(cas.as_ref()).map(|(chain, cas)| {

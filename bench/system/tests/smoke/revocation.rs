@@ -232,8 +232,8 @@ fn bad_lists(ca: &Ca) -> [(Vec<u8>, &'static str); 8] {
     [
         (Vec::new(), "has no revocation list"),
         (ca.pem.clone().into(), "has no revocation list"),
-        (format!("{pem}{}", &pem[..99]).into(), "is it cut off?"),
-        (format!("{pem}#{pem}").into(), "has no BEGIN line"),
+        (format!("{pem}{}", &pem[..99]).into(), "it is cut off"),
+        (format!("{pem}#{pem}").into(), "only 1 of 2 blocks"),
         (der[..99].to_vec(), "is damaged"),
         (flipped, "is not signed by a CA of tls-ca"),
         (Ca::new().list(9, &[]).into(), "is not signed by a CA of tls-ca"),

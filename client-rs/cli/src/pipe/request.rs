@@ -301,7 +301,7 @@ pub(super) fn parse(line: &[u8]) -> Result<(Value, Op), Misread> {
 fn object(line: &[u8]) -> Result<Map<String, Value>, String> {
     let line = line.strip_prefix(text::BOM).unwrap_or(line);
     serde_json::from_slice(line).map_err(|error| {
-        if text::is_utf16(line) {
+        if line.contains(&0) {
             "the line is in UTF-16; the pipe reads UTF-8".to_owned()
         } else if str::from_utf8(line).is_err() {
             "the line is not in UTF-8".to_owned()

@@ -28,11 +28,11 @@ impl Certificate {
     /// Returns the certificates of a file; there is at least one.
     pub(in crate::cli) fn read_all(path: &Path) -> Result<Vec<Self>, String> {
         let read = pem::certificates(path).map_err(|why| format!("{}: {why}", path.display()))?;
-        for der in &read.found {
+        for der in &read {
             x509_parser::parse_x509_certificate(der)
                 .map_err(|error| format!("{}: it is damaged: {error}", path.display()))?;
         }
-        Ok(read.found.into_iter().map(Self).collect())
+        Ok(read.into_iter().map(Self).collect())
     }
 
     /// Returns the first certificate of a file, if the file exists.

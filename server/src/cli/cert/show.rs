@@ -43,7 +43,7 @@ fn is_meant_as_list(path: &Path) -> bool {
 fn certificates(path: &Path) -> Result<String, String> {
     let read = pem::certificates(path)?;
     let (mut text, mut ends) = (String::new(), Vec::new());
-    for der in &read.found {
+    for der in &read {
         let parsed = x509_parser::parse_x509_certificate(der);
         let (_, certificate) = parsed.map_err(|error| format!("it is damaged: {error}"))?;
         let names = certificate.subject_alternative_name().ok().flatten();
@@ -69,9 +69,6 @@ fn certificates(path: &Path) -> Result<String, String> {
     }
     if let Some((end, subject)) = ends.iter().min().filter(|_| ends.len() > 1) {
         let _ = writeln!(text, "first to expire: {subject}, on {}", end.date());
-    }
-    if let Some(doubt) = read.doubt {
-        let _ = writeln!(text, "warning: {doubt}");
     }
     Ok(text)
 }

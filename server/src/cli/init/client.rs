@@ -168,9 +168,7 @@ pub(super) fn change_endpoints(
 /// Reads a file that an editor may have saved in UTF-16, with a byte order mark or other line ends.
 pub(super) fn read_text(path: &Path) -> Result<String, String> {
     let bytes = fs::read(path).map_err(at(path))?;
-    let text = leasehold_input::text::to_utf8(&bytes);
-    let text = text.map_err(|why| format!("{}: {why}", path.display()))?;
-    Ok(edit::line_feeds(&String::from_utf8_lossy(&text)).replace('\u{feff}', ""))
+    Ok(edit::line_feeds(&leasehold_input::text::decode(&bytes)).replace('\u{feff}', ""))
 }
 
 /// Makes a script of these lines that also works after it was saved with CRLF.

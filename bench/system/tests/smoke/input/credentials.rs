@@ -17,11 +17,10 @@ fn joined_and_converted_pem_files_serve_nodes_and_clients() {
     let save = |name, bytes: &[u8]| write_private(&keys.path(name), bytes);
     save("ca-key.pem", &utf16(&text(&keys, "ca-key.pem")));
     keys.make(&["create-client", "another"]).unwrap();
-    save("node.pem", text(&keys, "node.pem").replace('\n', "\\n").as_bytes());
     save("node-key.pem", &utf16(&text(&keys, "node-key.pem")));
-    save("tests.pem", format!("  {}", text(&keys, "tests.pem").replace('\n', "\n  ")).as_bytes());
+    save("tests.pem", &utf16(&text(&keys, "tests.pem")));
     save("tests-key.pem", format!("\u{feff}{}", text(&keys, "tests-key.pem")).as_bytes());
-    save("ca.pem", format!("{}{own}", first.trim_end()).as_bytes());
+    save("ca.pem", format!("{first}{own}").as_bytes());
     let cluster = Cluster::start(spec).unwrap();
     let whoami = |code| exits(code, cluster.command_line().unwrap().arg("whoami"));
     assert_has(&whoami(0), "tests");
@@ -33,14 +32,15 @@ fn joined_and_converted_pem_files_serve_nodes_and_clients() {
         let mut check = Command::new(start.get_program());
         exits(code, check.arg("check-config").args(start.get_args().skip(1)))
     };
-    save("ca.pem", format!("{own}# retired{first}").as_bytes());
-    assert_has(&check(0), "warning: tls-ca: the certificate at line");
-    save("ca.pem", format!("{own}  {first}").as_bytes());
-    assert_has(&check(0), "is skipped: it is indented");
-    save("ca.pem", format!("{own}{}", &first[..100]).as_bytes());
-    let cut = format!("line {} has no END line", own.lines().count() + 1);
-    assert_has(&check(2), &cut);
-    assert_has(&whoami(2), &cut);
+    for (second, why) in [
+        (format!("# retired{first}"), "only 1 of 2 blocks"),
+        (format!("  {first}"), "only 1 of 2 blocks"),
+        (first[..100].to_owned(), "cut off"),
+    ] {
+        save("ca.pem", format!("{own}{second}").as_bytes());
+        assert_has(&check(2), why);
+        assert_has(&whoami(2), why);
+    }
     fs::set_permissions(keys.path("node-key.pem"), fs::Permissions::from_mode(0o644)).unwrap();
     assert_has(&check(2), "defaultMode: 0440");
 }
