@@ -110,7 +110,7 @@ pub struct Apply {
     pub is_dry_run: bool,
     /// Allows the proposal to make revoked credentials valid again.
     pub allows_revival: bool,
-    /// Assumes that nodes which do not answer run a release that knows policies.
+    /// Always set: without it, a leader of 0.10.0 may refuse a first policy while a node is down.
     pub assumes_upgraded: bool,
     /// Filled in by the node to which the client is connected.
     pub author: Author,

@@ -51,10 +51,7 @@ impl Problem {
     /// The kind of the warning that says why `HealthReply::is_confirmed` is false.
     pub const UNCONFIRMED: &str = "unconfirmed";
 
-    /// The kind of the note that every shard still has the rules of 0.6.0, and could return to it.
-    pub const OLD_RULES: &str = "old_rules";
-
-    /// The kind of the note that the node is still catching up, and does not know the shards' rules.
+    /// The kind of a note without meaning, which a node of 0.10.0 adds while it catches up.
     pub const UNKNOWN_RULES: &str = "unknown_rules";
 
     /// Returns whether `nodes` differ from the other nodes in a setting. The kind is then `older_`,

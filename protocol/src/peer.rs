@@ -17,7 +17,7 @@ use crate::packed::{Each, Packed};
 use crate::proof::Proof;
 
 pub mod envelope;
-pub mod legacy;
+pub mod special;
 
 /// Defines the kinds together with their list, so that the list cannot miss one.
 macro_rules! kinds {
@@ -68,21 +68,20 @@ kinds! {
 
     /// Empty: asks for a peer's identity, configuration and promise. Answered by a `BirthAnswer`.
     BIRTH_QUERY = 208;
-    /// Names a `BirthAnswer`, which travels in a `REPLY`. See `legacy::KNOWS_POLICIES`.
+    /// Names a `BirthAnswer`, which travels in a `REPLY`.
     BIRTH_ANSWER = 209;
     // 210 and 211 are spent.
 
     /// A client's request for the leader: the request's kind, then its body. The reply has the same
     /// form.
     FORWARD = 212;
-    /// A message to the same shard on another node, with an empty reply. Since 0.3.0.
+    /// A message to the same shard on another node, with an empty reply.
     NOTICE = 213;
-    /// Empty: asks for all health reports that a node has, and for its settings. Since 0.4.0; an
-    /// older node's `unknown_kind` serves to time the link just as well.
+    /// Empty: asks for all health reports that a node has, and for its settings.
     REPORTS = 214;
-    /// Says why the leadership is about to be transferred, with an empty reply. Since 0.4.0.
+    /// Says why the leadership is about to be transferred, with an empty reply.
     SUCCESSION = 215;
-    /// A message with a subkind: see `envelope`. Since 0.5.0.
+    /// A message with a subkind: see `envelope`.
     ENVELOPE = 216;
     /// Empty, from a leader: the receiver has lost entries that it acknowledged. Answered by an empty
     /// `REPLY`; 36b3356 answers with an `ERROR`.

@@ -149,8 +149,6 @@ pub struct Process {
     pub poll: bool,
     /// Whether syncs of the log may overlap.
     pub overlap_syncs: bool,
-    /// Whether the key `rollback-to` names a release before 0.7.0.
-    pub keeps_old_rules: bool,
     /// What the executors use; `None` for `io_uring` where it works, and epoll elsewhere.
     pub io: Option<Io>,
     /// Size of a WAL segment, in MiB.
@@ -432,7 +430,6 @@ impl Config {
                 pin_cores: false,
                 poll: false,
                 overlap_syncs: false,
-                keeps_old_rules: false,
                 io: None,
                 wal_segment_mib: 0,
                 snapshot_entries: 0,

@@ -21,6 +21,7 @@ use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::shard::KEY_HASH;
 
 pub use self::salvage::Salvage;
+pub use self::survivor::read_shards;
 use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
 use crate::exit::Exit;

@@ -13,7 +13,7 @@ use leasehold::admin::{
     Role, ShardStatus,
 };
 use leasehold::ids::{NodeId, ShardId};
-use leasehold_protocol::peer::legacy::{ROLLED_BACK, STUCK};
+use leasehold_protocol::peer::special::{ROLLED_BACK, STUCK};
 
 use super::exit::CliError;
 use super::options::Options;
@@ -128,8 +128,6 @@ pub(super) struct Reported {
     pub(super) health: Option<ClusterHealth>,
     /// Why the health is not confirmed.
     pub(super) doubts: Option<String>,
-    /// Whether every shard has the rules of 0.6.0, if the node that has answered knows.
-    has_old_rules: Option<bool>,
     /// The change of members that is under way. Only a quorum can tell.
     pub(super) change: Option<MemberOperation>,
 }
@@ -143,25 +141,10 @@ impl Reported {
             .as_mut()
             .and_then(|it| it.problems.pop_if(|last| last.kind == Problem::UNCONFIRMED));
         let doubts = doubts.map(|problem| problem.text);
-        let mut take_note = |kind: &str| {
-            health.as_mut().and_then(|health| health.problems.pop_if(|last| last.kind == kind))
-        };
-        let knows_rules = take_note(Problem::UNKNOWN_RULES).is_none();
-        let has_old_rules = knows_rules.then(|| take_note(Problem::OLD_RULES).is_some());
-        Ok(Self {
-            name: client.cluster_name(),
-            status: status?,
-            health,
-            doubts,
-            has_old_rules,
-            change: None,
-        })
-    }
-
-    /// Returns the oldest release that knows the cluster's rules.
-    pub(super) fn rollback_release(&self) -> Option<&'static str> {
-        self.health.as_ref()?;
-        Some(if self.has_old_rules? { "0.6.0" } else { "0.7.0" })
+        if let Some(health) = &mut health {
+            health.problems.pop_if(|last| last.kind == Problem::UNKNOWN_RULES);
+        }
+        Ok(Self { name: client.cluster_name(), status: status?, health, doubts, change: None })
     }
 
     fn note_other_cluster(&mut self, node: NodeId) {
@@ -480,7 +463,6 @@ mod tests {
             status,
             health: None,
             doubts: None,
-            has_old_rules: None,
             change: None,
         });
         (verdict.health, verdict.sentence())
@@ -508,7 +490,6 @@ mod tests {
                 status,
                 health,
                 doubts: None,
-                has_old_rules: None,
                 change: None,
             });
             (verdict.health, verdict.sentence(), verdict.may_fail)
@@ -593,7 +574,6 @@ mod tests {
                 status: status.clone(),
                 health: None,
                 doubts: None,
-                has_old_rules: None,
                 change: None,
             })
         };

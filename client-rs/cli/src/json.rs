@@ -7,7 +7,7 @@ use leasehold::keys::{Delay, Holder, KeyInfo, KeyState, LastEnd, Waiter, slots_o
 use leasehold::lock::{Mode, QueuePosition};
 use leasehold::watch::{Cursor, EndReason, EventKind, Outcome, WatchEvent, WatchItem};
 use leasehold_input::show::hex;
-use leasehold_protocol::peer::legacy::{ROLLED_BACK, STUCK};
+use leasehold_protocol::peer::special::{ROLLED_BACK, STUCK};
 use serde_json::{Value, json};
 
 use super::health::has_mark;

@@ -61,8 +61,8 @@ struct Apply {
     /// Let revoked credentials work again if the files no longer revoke them
     #[arg(long)]
     allow_revival: bool,
-    /// Assume that the nodes which are down run 0.4.0 or later
-    #[arg(long)]
+    /// Has no effect
+    #[arg(long, hide = true)]
     assume_upgraded: bool,
 }
 
@@ -153,7 +153,7 @@ async fn prepare(options: &Options, args: &Apply) -> Result<(Admin, ApplyPolicy)
         },
     };
     let request = admin.apply_policy(permissions).dry_run(args.dry_run);
-    let request = request.allow_revival(args.allow_revival).assume_upgraded(args.assume_upgraded);
+    let request = request.allow_revival(args.allow_revival);
     let request = lists.iter().fold(request, |request, list| request.revoking(&**list));
     Ok((admin, replaces.into_iter().fold(request, ApplyPolicy::replacing)))
 }

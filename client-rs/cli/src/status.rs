@@ -15,6 +15,9 @@ use super::options::Options;
 use super::output::{Style, Table, hint, say_styled};
 use super::{json, links, next_step, say};
 
+/// The oldest release that can read what this one stores.
+const ROLLBACK_RELEASE: &str = "0.7.0";
+
 /// Pause between two queries of `--wait-healthy`.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long each node may take to say what it waits for.
@@ -139,9 +142,7 @@ fn show(reported: &Reported, verdict: &Verdict) -> Result<(), CliError> {
     }
     say(&verdict.tolerance())?;
     say(&format!("cluster {} ({}), shards: {}", reported.name, status.cluster, status.shards))?;
-    if let Some(release) = reported.rollback_release() {
-        say(&format!("can roll back to {release}"))?;
-    }
+    say(&format!("can roll back to {ROLLBACK_RELEASE}"))?;
     let mut reports = reported.health.iter().flat_map(|health| &health.nodes);
     let has_zones = reports.any(|report| !report.zone.is_empty() || report.leader_priority > 0);
     let head = ["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO", "ZONE", "PRIORITY"];
@@ -220,7 +221,7 @@ fn object(reported: &Reported) -> Value {
         "is_closed": verdict.quarantine.closure.is_some(),
         "may_fail": verdict.may_fail,
         "next_step": next_step::of(&verdict, reported),
-        "rollback_release": reported.rollback_release(),
+        "rollback_release": ROLLBACK_RELEASE,
         "problems": reported.problems().iter().map(problem).collect::<Value>(),
         "shards": status.shards,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),

@@ -124,9 +124,8 @@ impl ApplyPolicy {
         self
     }
 
-    /// Assumes that the nodes which do not answer run 0.4.0 or later.
-    pub const fn assume_upgraded(mut self, assumes: bool) -> Self {
-        self.apply.assumes_upgraded = assumes;
+    /// Has no effect.
+    pub const fn assume_upgraded(self, _assumes: bool) -> Self {
         self
     }
 
@@ -137,6 +136,7 @@ impl ApplyPolicy {
                 format!("the policy is larger than the limit of {} MiB", POLICY_LEN_MAX >> 20);
             return Err(Error::new(ErrorCode::POLICY_REFUSED, text));
         }
+        self.apply.assumes_upgraded = true;
         (self.apply.upload, self.apply.len) = (u64::from_le_bytes(random()?), bytes.len() as u32);
         for _ in 0..UPLOADS_MAX {
             self.upload(&bytes).await?;

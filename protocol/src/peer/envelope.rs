@@ -5,8 +5,8 @@
 //! is the answer alone. A node answers an unknown subkind with `unknown_kind`.
 //!
 //! The connecting side's first request is `CAPABILITIES`. It does not wait for the answer, which
-//! precedes all other answers. A node before 0.5.0 refuses the request, and so has no capabilities.
-//! They hold for one connection only, because the next one may reach a node that was rolled back.
+//! precedes all other answers. A peer that lacks a capability of the last release is refused.
+//! Capabilities hold for one connection only, because the next one may reach a node that was rolled back.
 //!
 //! To add a message, give it a subkind and a capability, and send it only on connections that have
 //! the capability. Neither number is ever reused.
@@ -34,8 +34,6 @@ pub const ROLL_CALL: u16 = 4;
 pub struct Capabilities(#[rkyv(with = Packed)] pub u64);
 
 impl Capabilities {
-    /// The capabilities of a node that refuses the exchange.
-    pub const NONE: Self = Self(0);
     /// The node can read an access policy of format 1, and the log and state that contain one.
     pub const POLICY: Self = Self(1);
     /// The node answers `DEADLINES`.
@@ -48,9 +46,7 @@ impl Capabilities {
     pub const FORGET: Self = Self(16);
     /// The node can apply the rules of `Level::V2`, and answers `ROLL_CALL`.
     pub const LEVEL_2: Self = Self(32);
-    /// In place of `LEVEL_2`: the node can do the same, but its operator wants no shard to take that
-    /// level. Nodes of 0.7.0 see only that `LEVEL_2` is missing, so they wait too.
-    pub const LEVEL_2_HELD_BACK: Self = Self(64);
+    // 64 is reserved.
     /// The node answers a forwarded `LoadRequest`.
     pub const LOAD: Self = Self(128);
     /// The capabilities of this release.
@@ -63,16 +59,6 @@ impl Capabilities {
             | Self::LEVEL_2.0
             | Self::LOAD.0,
     );
-
-    /// The same for a node with the setting `rollback-to`.
-    pub const HELD_BACK: Self =
-        Self(Self::CURRENT.0 & !Self::LEVEL_2.0 | Self::LEVEL_2_HELD_BACK.0);
-
-    /// Adds the capabilities that follow from those announced.
-    #[must_use]
-    pub const fn with_implied(self) -> Self {
-        if self.contains(Self::LEVEL_2_HELD_BACK) { Self(self.0 | Self::LEVEL_2.0) } else { self }
-    }
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

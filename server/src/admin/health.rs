@@ -81,8 +81,6 @@ pub struct ShardReport {
     pub quarantine: Quarantine,
     /// Whether this node would refuse what adds to the shard.
     pub is_full: bool,
-    /// Whether the shard has the rules of 0.7.0.
-    pub is_upgraded: bool,
     /// Number of leases with a shorter TTL than this node accepts.
     pub unsupported_leases: u64,
     /// Whether this node leads and cannot commit, or follows and makes no progress.
@@ -103,7 +101,6 @@ struct Shard {
     silence_ms: AtomicU64,
     quarantine_ms: AtomicU32,
     is_full: AtomicBool,
-    is_upgraded: AtomicBool,
     unsupported_leases: AtomicU64,
     is_stuck: AtomicBool,
     reports: AtomicU64,
@@ -306,7 +303,6 @@ impl Health {
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
         cell.quarantine_ms.store(report.quarantine.encode(), Ordering::Relaxed);
         cell.unsupported_leases.store(report.unsupported_leases, Ordering::Relaxed);
-        cell.is_upgraded.store(report.is_upgraded, Ordering::Relaxed);
         cell.is_full.store(report.is_full, Ordering::Relaxed);
         cell.is_stuck.store(report.is_stuck, Ordering::Relaxed);
         // Even a leader that cannot commit renews leases.
@@ -358,15 +354,6 @@ impl Health {
     pub fn quarantine(&self) -> Option<Quarantine> {
         let of_shards = self.shards.iter().map(Shard::quarantine);
         of_shards.filter(|it| it.wait_ms > 0).max_by_key(|quarantine| quarantine.encode())
-    }
-
-    /// Returns whether every shard still has the rules of 0.6.0, if this node knows.
-    pub fn has_old_rules(&self) -> Option<bool> {
-        let mut shards = self.shards.iter().map(Shard::has_old_rules);
-        if shards.clone().any(|has_old_rules| has_old_rules == Some(false)) {
-            return Some(false);
-        }
-        shards.all(|has_old_rules| has_old_rules.is_some()).then_some(true)
     }
 
     /// Returns whether any lease has a shorter TTL than this node accepts.
@@ -476,9 +463,9 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_rollback_release",
-        help: "The oldest release that knows the shard's rules: 700 for 0.7.0, 600 for 0.6.0 or earlier, and 0 while the node catches up.",
+        help: "Always 700, for 0.7.0: the oldest release that knows the rules of the shard.",
         scale: 1.0,
-        value: |shard| shard.has_old_rules().map_or(0, |is_old| if is_old { 600 } else { 700 }),
+        value: |_| 700,
     },
     ShardFamily {
         name: "leasehold_shard_stuck",
@@ -491,16 +478,6 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
 impl Shard {
     fn quarantine(&self) -> Quarantine {
         Quarantine::decode(self.quarantine_ms.load(Ordering::Relaxed))
-    }
-
-    /// A node that is still catching up may not have seen the switch yet.
-    fn has_old_rules(&self) -> Option<bool> {
-        if self.is_upgraded.load(Ordering::Relaxed) {
-            return Some(false);
-        }
-        let is_current =
-            self.begun.load(Ordering::Relaxed) && self.has_caught_up.load(Ordering::Relaxed);
-        is_current.then_some(true)
     }
 
     fn unready(&self) -> Option<String> {
@@ -544,7 +521,6 @@ mod tests {
         silence: Duration::ZERO,
         quarantine: Quarantine::decode(0),
         is_full: false,
-        is_upgraded: true,
         unsupported_leases: 0,
         is_stuck: false,
     };

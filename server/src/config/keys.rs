@@ -127,14 +127,17 @@ fn io(text: &str) -> Result<Option<Io>, String> {
     }
 }
 
-/// Reads a release, and returns whether it lacks the rules of 0.7.0.
-fn is_before_level_2(text: &str) -> Result<bool, String> {
+/// Refuses a release that cannot read what this one stores. To ignore it would end a rollback in silence.
+fn check_rollback(text: &str) -> Result<(), String> {
     let numbers: Result<Vec<u32>, _> =
         text.trim_start_matches('v').split('.').map(str::parse).collect();
-    let own_minor = env!("CARGO_PKG_VERSION_MINOR").parse().expect("a number");
     match numbers.as_deref() {
-        Ok(&[0, minor] | &[0, minor, _]) if (1..=own_minor).contains(&minor) => Ok(minor < 7),
-        _ => Err(format!("\"{text}\" is no release up to this one, such as 0.6.0")),
+        Ok(&[0, minor] | &[0, minor, _]) if minor >= 7 => Ok(()),
+        Ok(&[0, 1..7] | &[0, 1..7, _]) => Err(format!(
+            "this release cannot keep the way back to {text}; stay on 0.10.0, or remove the setting there \
+             and restart each node before you upgrade"
+        )),
+        _ => Err(format!("\"{text}\" is no release, such as 0.10.0")),
     }
 }
 
@@ -444,14 +447,12 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Text,
         placeholder: "VERSION",
-        fallback: Fallback::Unset("the newest rules that all members know"),
+        fallback: Fallback::Unset("the same"),
         unit: "",
-        range: "a release, such as 0.6.0",
-        summary: "Keep the cluster able to return to this release",
-        details: "While any member has this setting, no shard takes rules that this release lacks. \
-            It cannot undo a switch that has happened. Set it as you upgrade the first node, and \
-            remove it before you start the older release.",
-        put: put!(process.keeps_old_rules = is_before_level_2),
+        range: "a release from 0.7.0 on",
+        summary: "Has no effect",
+        details: "Every such release can read what this one stores. An earlier one is refused.",
+        put: |_, text| check_rollback(text),
     },
     Key {
         name: "zone",

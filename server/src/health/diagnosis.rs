@@ -54,21 +54,8 @@ pub(super) fn diagnose(
 
 /// Returns the health for a client, with the reasons why it is not confirmed. Those come and go too
 /// quickly for the log and the metrics.
-pub fn answer_client(
-    Diagnosis { reply, doubts, .. }: &Diagnosis,
-    has_old_rules: Option<bool>,
-) -> HealthReply {
+pub fn answer_client(Diagnosis { reply, doubts, .. }: &Diagnosis) -> HealthReply {
     let mut reply = reply.clone();
-    let note = match has_old_rules {
-        Some(false) => None,
-        Some(true) => {
-            Some((Kind::OldRules, "the cluster keeps the rules of 0.6.0: docs/operate/upgrade.md"))
-        }
-        None => Some((Kind::UnknownRules, "the node that answers has not caught up yet")),
-    };
-    if let Some((kind, text)) = note {
-        reply.problems.push(kind.warning(&[], text.to_owned()));
-    }
     if !doubts.is_empty() {
         let text = Refusal(doubts.clone()).to_string();
         reply.problems.push(Kind::Unconfirmed.warning(&[], text));

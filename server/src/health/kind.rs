@@ -40,8 +40,6 @@ kinds! {
     SlowFailover = "slow_failover", "raise the TTLs, or see docs/operate/tune.md#fast-failover";
     IncompleteReload = "incomplete_reload", "read that node's log, and reload or restart it";
     Unconfirmed = Problem::UNCONFIRMED, "ask again in a few seconds";
-    OldRules = Problem::OLD_RULES, "upgrade every node, and remove rollback-to: docs/operate/upgrade.md";
-    UnknownRules = Problem::UNKNOWN_RULES, "ask again when that node has caught up";
 }
 
 impl Kind {

@@ -14,8 +14,6 @@ use leasehold_protocol::member::{
     MemberChange, MemberChangeReply, MemberChangeRequest, MemberCommand, NewMember,
 };
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::peer::envelope::Capabilities;
-use leasehold_protocol::peer::legacy::KNOWS_POLICIES;
 use leasehold_protocol::peer::{ADDR_LEN_MAX, MemberEntry};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
@@ -113,17 +111,10 @@ impl<E: Env> Membership<E> {
         }
         // Nothing about the node is stored until it is a member, in particular no wrong address.
         let asked = self.peers.ask_at(node, &peer_addr, KIND_QUERY, &[], ASK_TIMEOUT).await;
-        let (body, capabilities) = asked.map_err(|error| not_met(node, &peer_addr, &error))?;
+        let body = asked.map_err(|error| not_met(node, &peer_addr, &error))?;
         let answer = rkyv::from_bytes::<BirthAnswer, rancor::Error>(&body);
         let answer = answer.map_err(|_| Refusal::from(ErrorCode::MALFORMED))?;
         self.check_fresh(node, &answer)?;
-        if self.shard.is_upgraded() && !capabilities.contains(Capabilities::LEVEL_2) {
-            let text = format!("node {node} runs a release before 0.7.0, which this cluster needs");
-            return Err(Refusal(ErrorCode::NODE_NOT_FRESH, text));
-        }
-        if !capabilities.contains(Capabilities::POLICY) {
-            self.check_release(node, &peer_addr).await?;
-        }
         let told = answer.member.client_addr;
         let client_addr = if client_addr.is_empty() { told } else { client_addr };
         Ok(MemberEntry { node, disk: answer.member.disk, peer_addr, client_addr })
@@ -146,22 +137,6 @@ impl<E: Env> Membership<E> {
                 let text = format!("node id {node} is or was a member's: it is never used again");
                 Err(Refusal(ErrorCode::NODE_ID_USED, text))
             }
-        }
-    }
-
-    /// Refuses a node that could not read the access policy. A node of 0.4.0 can read it, but has no
-    /// capability that says so.
-    async fn check_release(&self, node: NodeId, peer_addr: &str) -> Result<(), Refusal> {
-        if self.shard.state().borrow().policy().edition() == 0 {
-            return Ok(());
-        }
-        match self.peers.ask_at(node, peer_addr, KNOWS_POLICIES, &[], ASK_TIMEOUT).await {
-            Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) => {
-                let text =
-                    format!("node {node} runs a release before 0.4.0, without access policies");
-                Err(Refusal(ErrorCode::NODE_NOT_FRESH, text))
-            }
-            answer => answer.map(drop).map_err(|error| not_met(node, peer_addr, &error)),
         }
     }
 
@@ -206,6 +181,7 @@ fn not_met(node: NodeId, peer_addr: &str, error: &PeerError) -> Refusal {
             let text = format!("who answers at {peer_addr} is not a fresh node {node}: {message}");
             Refusal(ErrorCode::NODE_NOT_FRESH, text)
         }
+        PeerError::TooOld => Refusal(ErrorCode::NODE_NOT_FRESH, format!("node {node}: {error}")),
         _ => {
             let text = format!("node {node} does not answer at {peer_addr}: {error}");
             Refusal(ErrorCode::NODE_UNREACHABLE, text)

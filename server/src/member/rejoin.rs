@@ -7,14 +7,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use leasehold_protocol::birth::KIND_QUERY;
 use leasehold_protocol::ids::{DiskId, NodeId};
 use leasehold_protocol::member::{
     MemberChange, MemberChangeRequest, MemberCommand, MemberOperation, NewMember, SEATS, Standing,
     seat_of,
 };
-use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::reply::Reply;
 use openraft::AsyncRuntime;
 
@@ -177,13 +175,7 @@ impl<E: Env> Membership<E> {
             let state = self.shard.state().borrow();
             state.members().nodes().count() > self.table_len_usual && state.members().can_forget()
         };
-        if !is_long || !self.peers.seats.are_used.get() {
-            return;
-        }
-        let can =
-            |node| within::<E, _>(ASK_TIMEOUT, self.peers.is_capable(node, Capabilities::FORGET));
-        if join_all(self.others().into_iter().map(can)).await.iter().all(|it| *it == Some(Ok(true)))
-        {
+        if is_long && self.peers.seats.are_used.get() {
             self.propose(leadership, MemberCommand::Forget).await;
         }
     }

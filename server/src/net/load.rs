@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::load::{LoadReply, LoadRequest, Requests};
-use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
@@ -21,11 +20,6 @@ use crate::shard::Origin;
 /// Maximum number of listings that a core collects at a time. They are long, and share the connections to other
 /// nodes with forwarded renewals.
 const LISTINGS_MAX: usize = 8;
-
-enum Answer {
-    Listed(LoadReply),
-    TooOld,
-}
 
 impl<E: Env> Router<E> {
     /// Answers a `Load` request. A client gets the clients of the whole cluster, and a peer those of this node.
@@ -44,15 +38,14 @@ impl<E: Env> Router<E> {
             let asked = others
                 .iter()
                 .map(|node| within::<E, _>(PEER_TIMEOUT, ask(&peers, *node, &request)));
-            let (mut unanswered, mut too_old) = (Vec::new(), Vec::new());
+            let mut unanswered = Vec::new();
             for (answer, node) in join_all(asked).await.into_iter().zip(others) {
                 match answer.flatten() {
-                    Some(Answer::Listed(reply)) => ranking.add_reply(reply),
-                    Some(Answer::TooOld) => too_old.push(node),
+                    Some(reply) => ranking.add_reply(reply),
                     None => unanswered.push(node),
                 }
             }
-            let mut reply = LoadReply { unanswered, too_old, ..ranking.into_reply() };
+            let mut reply = LoadReply { unanswered, ..ranking.into_reply() };
             // It would be incomplete, because a core does not know whose clients it has dropped.
             if !request.identity.is_empty() {
                 reply.others = Requests::default();
@@ -63,12 +56,13 @@ impl<E: Env> Router<E> {
     }
 }
 
-async fn ask<E: Env>(peers: &Rc<Peers<E>>, node: NodeId, request: &LoadRequest) -> Option<Answer> {
-    if !peers.is_capable(node, Capabilities::LOAD).await.ok()? {
-        return Some(Answer::TooOld);
-    }
+async fn ask<E: Env>(
+    peers: &Rc<Peers<E>>,
+    node: NodeId,
+    request: &LoadRequest,
+) -> Option<LoadReply> {
     match forward(peers, node, &Request::Load(request.clone())).await? {
-        Reply::Load(reply) => Some(Answer::Listed(reply)),
+        Reply::Load(reply) => Some(reply),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
-use leasehold_protocol::peer::legacy;
+use leasehold_protocol::peer::special;
 use leasehold_protocol::reply::{NodeStatus, Reply, ShardStatus, StatusReply};
 use leasehold_protocol::request::{Request, StatusRequest};
 use openraft::AsyncRuntime;
@@ -72,9 +72,9 @@ impl<E: Env> Router<E> {
     fn marked_version(&self) -> String {
         let version = [env!("CARGO_PKG_VERSION"), E::version_suffix()].concat();
         let mark = if self.peers().is_rolled_back() {
-            legacy::ROLLED_BACK
+            special::ROLLED_BACK
         } else if self.shards().any(|shard| shard.group().is_stuck()) {
-            legacy::STUCK
+            special::STUCK
         } else {
             return version;
         };

@@ -10,7 +10,6 @@ use std::time::Duration;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, ShardId};
-use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
@@ -134,9 +133,6 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
         client_addr: setup.me.client_addr.clone(),
     };
     let peers = Peers::new(identity, host.net(), host.clock(), ShardId(core as u32));
-    if setup.keeps_old_rules {
-        peers.capabilities.set(Capabilities::HELD_BACK);
-    }
     peers.seats.are_used.set(setup.start.rejoin);
     for (node, address) in &setup.peers {
         peers.set_address(if *node == setup.seat { setup.me.node } else { *node }, address.clone());

@@ -98,7 +98,6 @@ fn publish_shards<E: Env>(
             silence: shard.group().silent_for(),
             quarantine: shard.quarantine(),
             is_full: shard.is_full(),
-            is_upgraded: shard.is_upgraded(),
             unsupported_leases: shard.unsupported_leases() as u64,
             is_stuck: shard.group().is_stuck(),
         };

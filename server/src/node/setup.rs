@@ -38,8 +38,6 @@ pub struct Setup {
     pub has_permissions: bool,
     /// Whether its data directory was found to be an old image.
     pub is_rolled_back: bool,
-    /// Whether the key `rollback-to` keeps the shards at the rules of 0.6.0.
-    pub keeps_old_rules: bool,
     /// Number of times that the data directory was opened.
     pub boot: u64,
     /// A random number that identifies this process.

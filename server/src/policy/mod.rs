@@ -16,13 +16,12 @@ mod nodes;
 mod revise;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::access::{AccessAction, AccessReply, AccessRequest, InternalAction};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{ClusterId, NodeId};
+use leasehold_protocol::ids::ClusterId;
 use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
@@ -82,8 +81,6 @@ pub struct PolicyService<E: Env> {
     uploads: RefCell<Uploads>,
     /// The last edition with which this node has fenced all shards.
     in_force: Cell<u64>,
-    /// The nodes that were seen to run a release that knows policies.
-    upgraded: RefCell<BTreeSet<NodeId>>,
 }
 
 impl<E: Env> PolicyService<E> {
@@ -97,7 +94,6 @@ impl<E: Env> PolicyService<E> {
             changing: Semaphore::new(1),
             uploads: RefCell::default(),
             in_force: Cell::new(0),
-            upgraded: RefCell::default(),
         });
         drop(E::Rt::spawn(Rc::clone(&service).run_enforcement()));
         drop(E::Rt::spawn(Rc::clone(&service).run_completion()));
@@ -152,7 +148,6 @@ impl<E: Env> PolicyService<E> {
             self.context.metrics.set(Gauge::ClientCertificateExpires, expiry.unwrap_or(0));
             for _ in 0..LOOKS_PER_REVIEW {
                 self.follow().await;
-                self.note_upgraded();
                 E::doze(LOOK_EVERY).await;
             }
         }

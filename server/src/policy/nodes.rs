@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use leasehold_protocol::access::{
     AccessAction, AccessReply, AccessRequest, CredentialsInUse, InternalAction, NodeAccess,
 };
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use leasehold_protocol::reply::Reply;
@@ -15,7 +14,7 @@ use leasehold_protocol::request::Request;
 use super::PolicyService;
 use crate::access::merge_credentials;
 use crate::env::Env;
-use crate::raft::{Class, PeerError};
+use crate::raft::Class;
 
 /// A peer that does not answer within this time counts as down.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,28 +23,13 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct MemberAccess {
     pub(super) node: NodeId,
-    pub(super) answer: Answer,
-}
-
-/// What a member says of itself.
-#[derive(Clone, Debug)]
-pub(super) enum Answer {
-    Node(NodeAccess),
-    /// The member runs a release before 0.4.0.
-    TooOld,
-    /// The member does not answer.
-    None {
-        /// Whether the member was last seen with a release that knows policies.
-        is_upgraded: bool,
-    },
+    /// `None` if the member does not answer.
+    pub(super) answer: Option<NodeAccess>,
 }
 
 impl MemberAccess {
     pub(super) const fn access(&self) -> Option<&NodeAccess> {
-        match &self.answer {
-            Answer::Node(access) => Some(access),
-            Answer::TooOld | Answer::None { .. } => None,
-        }
+        self.answer.as_ref()
     }
 }
 
@@ -59,9 +43,9 @@ impl<E: Env> PolicyService<E> {
         join_all(members.nodes.keys().map(ask)).await
     }
 
-    async fn ask(&self, node: NodeId, with_credentials: bool) -> Answer {
+    async fn ask(&self, node: NodeId, with_credentials: bool) -> Option<NodeAccess> {
         if node == self.context.peers.node() {
-            return Answer::Node(self.context.enforcer.describe(with_credentials));
+            return Some(self.context.enforcer.describe(with_credentials));
         }
         let action = AccessAction::Internal(InternalAction::Describe { with_credentials });
         let request = Request::Access(AccessRequest { timeout_ms: 0, action });
@@ -69,22 +53,10 @@ impl<E: Env> PolicyService<E> {
         request.encode_body(&mut body);
         let answer =
             self.context.peers.call(node, Class::Forward, peer::FORWARD, &body, PEER_TIMEOUT).await;
-        if let Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) = answer {
-            self.upgraded.borrow_mut().remove(&node);
-            return Answer::TooOld;
-        }
         let reply = answer.ok().and_then(|bytes| Reply::decode(*bytes.first()?, &bytes[1..]).ok());
         match reply {
-            Some(Reply::Access(AccessReply::Node(access))) => Answer::Node(access),
-            _ => Answer::None { is_upgraded: self.upgraded.borrow().contains(&node) },
-        }
-    }
-
-    /// Remembers the nodes that report their health, which releases without policies never do.
-    pub(super) fn note_upgraded(&self) {
-        if let Some(published) = self.context.metrics.health().published() {
-            let reports = published.diagnosis.reply.nodes.iter();
-            self.upgraded.borrow_mut().extend(reports.map(|report| report.node));
+            Some(Reply::Access(AccessReply::Node(access))) => Some(access),
+            _ => None,
         }
     }
 
@@ -93,8 +65,8 @@ impl<E: Env> PolicyService<E> {
         let (mut lists, mut unanswered) = (Vec::new(), Vec::new());
         for member in self.members(true).await {
             match member.answer {
-                Answer::Node(access) => lists.push(access.credentials),
-                Answer::TooOld | Answer::None { .. } => unanswered.push(member.node),
+                Some(access) => lists.push(access.credentials),
+                None => unanswered.push(member.node),
             }
         }
         CredentialsInUse { unanswered, ..E::offload(move || merge_credentials(lists)).await }

@@ -10,7 +10,7 @@ use leasehold_protocol::limits::{MESSAGE_LEN_MAX, PERMISSIONS_LEN_MAX, POLICY_LE
 
 use super::document::Policy;
 use super::enforcer::Enforcer;
-use super::nodes::{Answer, MemberAccess};
+use super::nodes::MemberAccess;
 use crate::access::{self, Credential, Identity, Permissions};
 use crate::tls::{Presented, Revocations, RevokedBy, Tls};
 
@@ -107,29 +107,15 @@ impl Change {
         Ok(Revision { bytes: Some(bytes), changes: shortened(difference.changes), cut_off })
     }
 
-    /// Every member must be able to read and enforce a policy.
+    /// Every member must be able to enforce a policy.
     fn check_members(&self) -> Result<(), String> {
-        let is_first = self.base.edition == 0;
-        for MemberAccess { node, answer, .. } in &self.members {
-            return Err(match answer {
-                Answer::TooOld => {
-                    format!("node {node} runs a release before 0.4.0; upgrade it first")
-                }
-                Answer::None { is_upgraded: false } if is_first && !self.apply.assumes_upgraded => {
-                    format!(
-                        "node {node} does not answer, and a release before 0.4.0 could not read the \
-                         policy; if the node was upgraded, add --assume-upgraded"
-                    )
-                }
-                Answer::Node(access) if is_first && !access.is_restricted => {
-                    format!(
-                        "node {node} has no permissions file; configure one on every node first"
-                    )
-                }
-                _ => continue,
-            });
+        let is_open = |member: &&MemberAccess| member.access().is_some_and(|it| !it.is_restricted);
+        match self.members.iter().find(is_open).filter(|_| self.base.edition == 0) {
+            Some(MemberAccess { node, .. }) => Err(format!(
+                "node {node} has no permissions file; configure one on every node first"
+            )),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// A proposal from old files must not undo what has happened since.

@@ -21,7 +21,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_core::State;
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_protocol::peer::envelope::{Capabilities, DEADLINES, ROLL_CALL};
+use leasehold_protocol::peer::envelope::{DEADLINES, ROLL_CALL};
 use leasehold_protocol::reply::Role;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -280,8 +280,7 @@ impl<E: Env> Group<E> {
     pub async fn call_roll(&self, body: Vec<u8>) {
         self.roll_listener.borrow()(&body);
         let notice = Notice { shard: self.spec.shard, body };
-        let call =
-            |node| self.peers.call_if_capable(node, Capabilities::LEVEL_2, ROLL_CALL, &notice);
+        let call = |node| self.peers.call_in_envelope(node, ROLL_CALL, &notice);
         join_all(self.members().into_keys().filter(|node| *node != self.spec.node).map(call)).await;
     }
 
@@ -290,14 +289,10 @@ impl<E: Env> Group<E> {
         self.answerer.replace(Some(answerer));
     }
 
-    /// Asks the same shard on another node, without a time limit. `None` if that node fails to answer,
-    /// or is too old.
+    /// Asks the same shard on another node, without a time limit. `None` if that node fails to answer.
     pub async fn ask_for_deadlines(&self, node: NodeId, body: Vec<u8>) -> Option<Vec<u8>> {
         let question = Notice { shard: self.spec.shard, body };
-        self.peers
-            .call_if_capable(node, Capabilities::DEADLINES, DEADLINES, &question)
-            .await
-            .ok()?
+        self.peers.call_in_envelope(node, DEADLINES, &question).await.ok()
     }
 
     /// Returns the term of the leader before the present one. No leader between the two has committed

@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::peer::envelope::{CANVASS, Capabilities};
+use leasehold_protocol::peer::envelope::CANVASS;
 use openraft::AsyncRuntime;
 
 use super::convert;
@@ -45,7 +45,6 @@ impl<E: Env> Group<E> {
         Err(refusals.into_values().collect::<Vec<_>>().join("; "))
     }
 
-    /// This node canvasses in place of a node before 0.6.0.
     async fn ask_to_canvass(
         &self,
         leader: NodeId,
@@ -54,14 +53,12 @@ impl<E: Env> Group<E> {
         if leader != self.spec.node {
             let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
             let question = Canvass { shard: self.spec.shard, voters };
-            let call =
-                self.peers.call_if_capable(leader, Capabilities::CANVASS, CANVASS, &question);
+            let call = self.peers.call_in_envelope(leader, CANVASS, &question);
             let answer = within::<E, _>(self.patience() + ANSWER_TIME, call).await;
             let silent = || Flaw::Silent(leader).to_string();
-            if let Some(answer) = answer.and_then(Result::ok).ok_or_else(silent)? {
-                let refusal: Option<String> = codec::decode(&answer).map_err(|_| silent())?;
-                return refusal.map_or(Ok(()), Err);
-            }
+            let answer = answer.and_then(Result::ok).ok_or_else(silent)?;
+            let refusal: Option<String> = codec::decode(&answer).map_err(|_| silent())?;
+            return refusal.map_or(Ok(()), Err);
         }
         self.canvass(leader, voters).await.map_err(|refusal| refusal.to_string())
     }
@@ -135,8 +132,7 @@ impl<E: Env> Group<E> {
         verdict()
     }
 
-    /// Returns the last entry of a voter's log, once that voter has shown that its disk works. A node
-    /// before 0.5.0 answers without showing it.
+    /// Returns the last entry of a voter's log, once that voter has shown that its disk works.
     async fn last_entry_of_voter(&self, node: NodeId) -> Option<Option<LogId>> {
         if node == self.spec.node {
             return self.sync_log().await.ok().map(|()| self.log.last());

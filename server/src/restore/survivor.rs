@@ -33,7 +33,7 @@ pub(super) fn read(path: &Path) -> Result<Contents, RestoreError> {
 }
 
 /// Rebuilds the state of each shard, and returns what `look` makes of them, in ascending order.
-pub(super) fn read_shards<T: Send + 'static>(
+pub fn read_shards<T: Send + 'static>(
     path: &Path,
     look: fn(&State) -> T,
 ) -> Result<(BackupHeader, Vec<T>), RestoreError> {

@@ -87,7 +87,7 @@ impl<E: Env> Shard<E> {
         }
         self.set_quarantine();
         self.continue_hand_over();
-        self.upgrade.due.notify_one();
+        self.upgrade_due.notify_one();
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move { shard.walk(leadership).await });
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
-use leasehold_protocol::peer::legacy::EDITION_MARK;
+use leasehold_protocol::peer::special::EDITION_MARK;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{CommandRequest, Request};
 use openraft::AsyncRuntime;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Revision};
-use leasehold_protocol::peer::legacy::{LIMIT_IF_WATCHED, URGENT_PROBE};
+use leasehold_protocol::peer::special::{LIMIT_IF_WATCHED, URGENT_PROBE};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Freshness as Wanted, ListRequest, Request};
 use openraft::AsyncRuntime;

@@ -172,9 +172,6 @@ impl<E: Env> Shard<E> {
     ) -> Result<Step, MemberError> {
         match seen.nodes.get(&entry.node) {
             None => {
-                if let Err(obstacle) = self.check_newcomer(entry.node, &entry.peer_addr).await {
-                    return Ok(Step::waits(obstacle.to_string()));
-                }
                 let member = member_of(entry);
                 self.group.add_learner(leadership, seen, entry.node, member).await?;
                 Ok(Step::waits("the node begins to receive the log"))

@@ -11,7 +11,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::history::{HistoryPosition, HistoryRequest};
 use leasehold_protocol::ids::{NodeId, Revision};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
-use leasehold_protocol::peer::legacy::{PROBE, RECALL};
+use leasehold_protocol::peer::special::{PROBE, RECALL};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;

@@ -59,7 +59,7 @@ use leasehold_core::{Change, Changes, RemainingTimes, State};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
 use leasehold_protocol::member::ShardProgress;
-use leasehold_protocol::peer::legacy::URGENT_PROBE;
+use leasehold_protocol::peer::special::URGENT_PROBE;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
 
@@ -214,8 +214,9 @@ pub struct Shard<E: Env> {
     stopping: Cell<bool>,
     /// Whether a `HandOver` is proposed and not yet answered.
     hands_over: Cell<bool>,
-    upgrade: level::Upgrade,
-    /// Whether a step of a membership change, or an upgrade, is in progress; there is one at a time.
+    /// Raised when this node may have become able to propose the later rules.
+    upgrade_due: Notify,
+    /// Whether a step of a membership change is in progress; there is one at a time.
     stepping: Cell<bool>,
     /// The progress of a membership operation as its driver last saw it, and the version of the
     /// member table to which it belongs.
@@ -283,7 +284,7 @@ impl<E: Env> Shard<E> {
             has_had_holders: Cell::new(true),
             stopping: Cell::new(false),
             hands_over: Cell::new(false),
-            upgrade: level::Upgrade::default(),
+            upgrade_due: Notify::default(),
             stepping: Cell::new(false),
             member_progress: RefCell::default(),
             shards_total,
@@ -402,7 +403,7 @@ impl<E: Env> Shard<E> {
     pub fn answered(self: &Rc<Self>) {
         self.continue_hand_over();
         if !self.is_upgraded() && self.leads().is_some() {
-            self.upgrade.due.notify_one();
+            self.upgrade_due.notify_one();
         }
         if self.may_have_named_deadlines() {
             self.named_expected.notify_all();

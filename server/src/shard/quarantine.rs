@@ -20,6 +20,7 @@ use leasehold_protocol::quarantine::Quarantine;
 use leasehold_protocol::reply::Reply;
 
 use super::Shard;
+use super::level::needs_upgrade;
 use crate::env::{Clock, Env};
 use crate::identity::QuarantineAdvice;
 use crate::lease::TimerKind;
@@ -67,18 +68,20 @@ impl Beginning {
 }
 
 impl<E: Env> Shard<E> {
-    /// Lets the leader check a client's command against the quarantine, and returns its refusal, if any.
+    /// Lets the leader check a client's command against the quarantine and the rules, and returns its refusal, if any.
     pub(super) fn check_quarantine(&self, command: &mut Command) -> Result<(), Reply> {
         let (has_begun, keeps_out) = {
             let state = self.state.borrow();
             (state.begun(), state.keeps_out(command))
         };
+        let code = ErrorCode::NOT_READY;
+        let not_ready = || error(code, code.text().to_owned(), NodeId(0), 0);
         match command {
             _ if keeps_out => Err(self.quarantined()),
+            _ if needs_upgrade(command) && !self.is_upgraded() => Err(not_ready()),
             // The command that begins the quarantine may still be on its way.
             Command::EndQuarantine | Command::ShortenQuarantine { .. } if !has_begun => {
-                let code = ErrorCode::NOT_READY;
-                Err(error(code, code.text().to_owned(), NodeId(0), 0))
+                Err(not_ready())
             }
             // The options of `restore` shorten such a quarantine. An installer must not end it by mistake.
             Command::EndQuarantine if self.has_had_holders.get() && self.still_quarantined() => {

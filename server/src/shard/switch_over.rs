@@ -63,10 +63,6 @@ impl<E: Env> Shard<E> {
             Ok(number) => number,
             Err(outcome) => return Ok(Some(outcome)),
         };
-        let upgraded = self.check_upgraded().await;
-        upgraded.map_err(|obstacle| {
-            obstacle.refusal(ErrorCode::UNSUPPORTED_VERSION, "a switch-over")
-        })?;
         if self.answers_roll_call((*successor, number)).await {
             return Ok(self.state.borrow().plan_switch_over(key, *token, *successor).err());
         }

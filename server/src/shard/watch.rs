@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Revision};
-use leasehold_protocol::peer::legacy::{PROBE, URGENT_PROBE};
+use leasehold_protocol::peer::special::{PROBE, URGENT_PROBE};
 use openraft::AsyncRuntime;
 
 use super::Shard;

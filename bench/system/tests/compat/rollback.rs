@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::commands::leasehold;
 use crate::listing::Listing;
-use crate::run::{run, spec};
+use crate::run::{program, run, spec};
 
 const METRIC: &str = "leasehold_shard_rollback_release";
 
@@ -16,10 +16,9 @@ const METRIC: &str = "leasehold_shard_rollback_release";
 fn status_and_the_metric_name_the_release_as_before() {
     let _slot = beside_others();
     let mut listing = Listing::default();
-    for (setting, release) in [("0.6.0", "0.6.0"), ("0.7", "0.7.0"), ("v0.8.0", "0.7.0")] {
+    for (setting, release) in [("0.7", "0.7.0"), ("v0.8.0", "0.7.0")] {
         let cluster = Cluster::start(spec(1).flag("rollback-to", setting)).expect("a cluster");
         let mut status = Value::Null;
-        // A new shard raises its level a moment after it has begun.
         until(&format!("status names {release}"), || {
             let printed = run(leasehold(&cluster, "status")).stdout;
             status = serde_json::from_str(&printed).unwrap_or_default();
@@ -31,4 +30,11 @@ fn status_and_the_metric_name_the_release_as_before() {
         listing.add(&subject, format!("{METRIC} {metric}"));
     }
     listing.check("rollback");
+}
+
+#[test]
+fn a_way_back_that_cannot_be_kept_is_refused() {
+    let output = run(program("leaseholdd check-config --node-id=1 --data-dir=d --rollback-to=0.6"));
+    assert_eq!(output.code, 2, "{output:?}");
+    assert!(output.stderr.contains("stay on 0.10.0"), "{output:?}");
 }

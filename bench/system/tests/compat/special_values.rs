@@ -1,7 +1,6 @@
 //! Values to which the protocol gives a meaning, in fields whose layout does not show that.
 
 use leasehold_protocol::health::Problem;
-use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::reply::{FAST_FAILOVER, RESTORED};
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, CauseRequest};
 
@@ -16,8 +15,6 @@ fn special_values_keep_their_meaning() {
     listing.add("cause of a holder without a renewal", CAUSE_RAN_OUT);
     listing.add("cause of a holder with unfinished work", CAUSE_INTERRUPTED);
     listing.add("token that asks about a capacity", hex(&CauseRequest::OF_CAPACITY));
-    listing.add("health note of a cluster at level 1", Problem::OLD_RULES);
     listing.add("health note of a node that does not know the level", Problem::UNKNOWN_RULES);
-    listing.add("capability that holds level 2 back", hex(&Capabilities::LEVEL_2_HELD_BACK));
     listing.check("special-values");
 }

@@ -5,9 +5,12 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use leasehold_core::State;
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::beside_others;
+use leasehold_server::raft::seal;
+use leasehold_server::restore::read_shards;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -16,6 +19,9 @@ use leasehold_harness::pipe::Pipe;
 
 /// How much of a lease or a lock-delay may pass while a cluster starts and is read.
 const ELAPSED_MS_MAX: u64 = 30_000;
+
+/// The cluster secret of the captures.
+const SECRET: &[u8] = b"the secret of a cluster of tests";
 
 /// The contents of `state.json`: what a release reported just before its nodes were stopped.
 #[derive(Deserialize)]
@@ -108,6 +114,8 @@ fn assert_same(path: &str, then: &Value, now: &Value) {
                 match name.as_str() {
                     // Nodes report where they listen now.
                     "peer_addr" | "client_addr" => {}
+                    // The switch to later rules takes one.
+                    "revision" if number(now) == number(then) + 1 => {}
                     "remaining_ms" => {
                         let is_kept = number(now) + ELAPSED_MS_MAX >= number(then);
                         assert!(is_kept, "{path} was {then}, and is {now}");
@@ -129,8 +137,7 @@ fn start_nodes(capture: &Capture) -> Cluster {
     let last_node = *capture.nodes.last().expect("members");
     let spec =
         Spec { name: "golden".into(), shards: capture.shards.len() as u32, ..spec(last_node) };
-    // The switch to later rules would change the revisions and the digests.
-    let cluster = Cluster::start_with(spec.flag("rollback-to", "0.6.0"), |cluster| {
+    let cluster = Cluster::start_with(spec, |cluster| {
         cluster.retain(&capture.nodes);
         capture.unpack(cluster.path())
     });
@@ -140,20 +147,13 @@ fn start_nodes(capture: &Capture) -> Cluster {
 fn data_directories_open_whole(release: &str) {
     let _slot = beside_others();
     let capture = Capture::load(release);
-    let mut cluster = start_nodes(&capture);
+    assert_digests(&capture);
+    let cluster = start_nodes(&capture);
     let mut pipe = Pipe::start(&cluster, &capture.nodes);
 
     for Answer { request, reply } in &capture.answers {
         assert_same(&request.to_string(), reply, &pipe.done(request.clone()));
     }
-    assert_digests(&capture, &mut pipe);
-
-    // The rest must also survive that switch.
-    drop(pipe);
-    cluster.kill_all().expect("the nodes stop");
-    cluster.set_flag("rollback-to", None);
-    cluster.start_all().expect("the nodes start");
-    let mut pipe = Pipe::start(&cluster, &capture.nodes);
 
     // The secrets of leases, which no read shows, are still valid.
     for handover in &capture.handovers {
@@ -193,23 +193,23 @@ fn stored_capacities_and_queues_follow_the_rules_of_level_2() {
     }
 }
 
-/// Asserts that every node has the state that the release had, including what no read shows.
-fn assert_digests(capture: &Capture, pipe: &mut Pipe) {
-    let mut shards: Vec<Value> = Vec::new();
-    let captured = |shard: &Value| &capture.shards[number(&shard["shard"]) as usize];
-    until("every node has applied its log", || {
-        let status = pipe.done(json!({ "op": "status" }));
-        let nodes = list(&status["nodes"]).iter();
-        shards = nodes.flat_map(|node| list(&node["shards"])).cloned().collect();
-        let revision = |shard: &Value| number(&shard["applied_revision"]);
-        shards.len() == capture.nodes.len() * capture.shards.len()
-            && shards.iter().all(|shard| revision(shard) >= revision(captured(shard)))
-    });
-    for shard in &shards {
-        // Without a captured digest, the nodes must at least agree with the first one.
-        let first = &shards[number(&shard["shard"]) as usize];
-        let expected = captured(shard)["digest"].as_str().or(first["digest"].as_str());
-        assert_eq!(shard["digest"].as_str(), expected, "{shard}");
+/// Asserts that every node's files give the state that the release had, including what no read shows. A running node
+/// would switch to later rules, which changes the digest.
+fn assert_digests(capture: &Capture) {
+    let dir = tempfile::tempdir().expect("a directory");
+    capture.unpack(dir.path()).expect("writable");
+    let digests = |node: &u64| -> Vec<String> {
+        let read = read_shards(&dir.path().join(format!("node{node}")), State::digest);
+        let (_, digests) = read.expect("it is whole");
+        digests.iter().map(|digest| format!("{:016x}", seal(SECRET, *digest))).collect()
+    };
+    let first = digests(&capture.nodes[0]);
+    for node in &capture.nodes[1..] {
+        assert_eq!(digests(node), first, "node {node}");
+    }
+    assert_eq!(first.len(), capture.shards.len());
+    for (shard, digest) in capture.shards.iter().zip(&first) {
+        assert!(shard["digest"].is_null() || shard["digest"] == *digest, "{digest} in {shard}");
     }
 }
 

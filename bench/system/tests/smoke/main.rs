@@ -29,7 +29,6 @@ mod rejoin;
 mod restart;
 mod retransmission;
 mod revocation;
-mod rollback;
 mod secret;
 mod several_clusters;
 mod site;

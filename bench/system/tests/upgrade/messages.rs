@@ -43,7 +43,7 @@ fn announced(recording: &Recording) -> Capabilities {
     let answer = frames(&recording.to_client).into_iter().find(|(id, kind, _)| {
         *kind == peer::REPLY && exchange.as_ref().is_some_and(|exchange| exchange.0 == *id)
     });
-    answer.map_or(Capabilities::NONE, |(.., body)| codec::decode(&body).expect("capabilities"))
+    answer.map_or(Capabilities(0), |(.., body)| codec::decode(&body).expect("capabilities"))
 }
 
 /// Returns the kinds of a connection's requests, and those that were refused as unknown or malformed.

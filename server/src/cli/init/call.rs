@@ -30,8 +30,8 @@ pub(super) struct Call {
     /// Apply with the endpoints and credentials in the LEASEHOLD_ variables, not with those of `ops`
     #[arg(long)]
     from_env: bool,
-    /// Confirm that the nodes that do not answer run 0.4.0 or later
-    #[arg(long)]
+    /// Has no effect
+    #[arg(long, hide = true)]
     assume_upgraded: bool,
 }
 
@@ -150,7 +150,6 @@ impl Call {
         let replace = format!("--replace={edition}");
         let mut args: Vec<PathBuf> =
             ["policy", "apply", &replace].iter().chain(flags).map(Into::into).collect();
-        args.extend(self.assume_upgraded.then(|| "--assume-upgraded".into()));
         for (flag, text) in [("--permissions", Some(permissions)), ("--crl", crl)] {
             let Some(text) = text else { continue };
             let file = root.join(flag.trim_start_matches('-'));

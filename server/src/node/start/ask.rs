@@ -74,7 +74,7 @@ impl<H: Host> Start<H> {
         let ask = async |(peer, _): (&NodeId, &Report)| {
             let asked =
                 self.peers.ask_at(*peer, &addresses[peer], KIND_JOIN, &request, ASK_TIMEOUT);
-            let (body, _capabilities) = asked.await.ok()?;
+            let body = asked.await.ok()?;
             Some((*peer, codec::decode::<JoinAnswer>(&body).ok()?))
         };
         let members = answers.iter().filter(|(_, report)| report.is_member());

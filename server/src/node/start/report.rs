@@ -71,12 +71,6 @@ impl<H: Host> Start<H> {
                  token-floor = {floor} on every node, and restart them one at a time"
             ));
         }
-        let has_switched = self.setup().metrics.health().has_old_rules() == Some(false);
-        if self.setup().keeps_old_rules && has_switched {
-            let risk = "has rollback-to, although the cluster has left those rules. After a loss of all data, \
-                        the next cluster would refuse TTLs below 1 s; remove the setting, and restart the node";
-            risks.push(risk.to_owned());
-        }
         risks
     }
 

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 
 use super::dial::NotReached;
@@ -23,7 +22,7 @@ const LOOK_UP_WAIT: Duration = Duration::from_secs(7);
 
 impl<E: Env> Peers<E> {
     /// Sends a request to `node` at `addr` over a new connection. Once it is made, the answer may
-    /// take up to `timeout`. Returns the answer and the node's capabilities.
+    /// take up to `timeout`.
     pub async fn ask_at(
         self: &Rc<Self>,
         node: NodeId,
@@ -31,7 +30,7 @@ impl<E: Env> Peers<E> {
         kind: u8,
         body: &[u8],
         timeout: Duration,
-    ) -> Result<(Vec<u8>, Capabilities), PeerError> {
+    ) -> Result<Vec<u8>, PeerError> {
         let made = self.dial(node, Class::Forward, addr, LOOK_UP_WAIT).await;
         self.ask_once(made.map_err(refused)?, kind, body, timeout).await
     }
@@ -43,7 +42,7 @@ impl<E: Env> Peers<E> {
         kind: u8,
         body: &[u8],
         timeout: Duration,
-    ) -> Result<(Vec<u8>, Capabilities), PeerError> {
+    ) -> Result<Vec<u8>, PeerError> {
         let asked =
             connection.request(kind, self.clock.now(), None, |out| out.extend_from_slice(body));
         let reading = connection.clone();
@@ -56,7 +55,7 @@ impl<E: Env> Peers<E> {
             Err(error) => Ok(Err(error)),
         };
         connection.fail_all();
-        Ok((answered.unwrap_or(Err(PeerError::TimedOut))?, connection.capabilities()))
+        answered.unwrap_or(Err(PeerError::TimedOut))
     }
 }
 

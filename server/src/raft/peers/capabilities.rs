@@ -25,60 +25,28 @@ impl Connection {
         let _closed = self.outbox.push(peer::ENVELOPE, EXCHANGE_ID, None, write);
     }
 
-    /// Returns the peer's capabilities. They are known once the peer has answered any request, and
-    /// are empty until then, so that the caller uses what every release understands.
-    pub(crate) fn capabilities(&self) -> Capabilities {
-        self.capabilities.get()
-    }
-
-    /// Stores the answer to the exchange. An older node refuses it with `unknown_kind`, or with
-    /// `not_ready` while it starts or has no cluster.
-    pub(super) fn learn_capabilities(&self, answer: Result<Vec<u8>, PeerError>) {
-        let capabilities = answer.ok().and_then(|body| codec::decode(&body).ok());
-        self.capabilities.set(capabilities.map_or(Capabilities::NONE, Capabilities::with_implied));
+    /// Takes the answer to the exchange. This is the only place that asks for a peer's release: one that lacks
+    /// anything gets no further request on this connection, and none of its answers counts.
+    pub(super) fn check_capabilities(&self, answer: Result<Vec<u8>, PeerError>) {
+        let theirs = answer.ok().and_then(|body| codec::decode::<Capabilities>(&body).ok());
+        if !theirs.is_some_and(|theirs| theirs.contains(Capabilities::CURRENT)) {
+            tracing::error!(peer = self.info.node().0, "{}", PeerError::TooOld);
+            self.is_too_old.set(true);
+        }
     }
 }
 
 impl<E: Env> Peers<E> {
-    /// Returns whether a node has the capability. Has no time limit.
-    pub(crate) async fn is_capable(
+    /// Sends a message in an envelope, and returns the answer. Has no time limit.
+    pub(crate) async fn call_in_envelope<T: Body>(
         self: &Rc<Self>,
         node: NodeId,
-        capability: Capabilities,
-    ) -> Result<bool, PeerError> {
-        let connection = self.connection_to(node, None, Class::Forward).await?;
-        if !connection.capabilities().contains(capability) {
-            // On a new connection, the node's capabilities arrive before this answer.
-            self.queue(&connection, peer::PING, None, |_| {})?.await?;
-        }
-        Ok(connection.capabilities().contains(capability))
-    }
-
-    /// Returns the capabilities of a node that answers now. Has no time limit.
-    pub(crate) async fn capabilities_of(
-        self: &Rc<Self>,
-        node: NodeId,
-    ) -> Result<Capabilities, PeerError> {
-        let connection = self.connection_to(node, None, Class::Forward).await?;
-        self.queue(&connection, peer::PING, None, |_| {})?.await?;
-        Ok(connection.capabilities())
-    }
-
-    /// Sends a message in an envelope if the node has the capability, and returns the answer. Has no
-    /// time limit.
-    pub(crate) async fn call_if_capable<T: Body>(
-        self: &Rc<Self>,
-        node: NodeId,
-        capability: Capabilities,
         subkind: u16,
         message: &T,
-    ) -> Result<Option<Vec<u8>>, PeerError> {
-        if !self.is_capable(node, capability).await? {
-            return Ok(None);
-        }
+    ) -> Result<Vec<u8>, PeerError> {
         let connection = self.connection_to(node, None, Class::Forward).await?;
         let write = |out: &mut Vec<u8>| envelope::wrap(subkind, message, out);
-        self.queue(&connection, peer::ENVELOPE, None, write)?.await.map(Some)
+        self.queue(&connection, peer::ENVELOPE, None, write)?.await
     }
 }
 

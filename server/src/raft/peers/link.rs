@@ -18,7 +18,6 @@ use leasehold_protocol::frame::{self, Header};
 use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::limits::PEER_BODY_MAX;
 use leasehold_protocol::peer;
-use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
@@ -275,7 +274,7 @@ impl<E: Env> Inbox<E> {
 pub(crate) struct Connection {
     pub(super) info: PeerInfo,
     pub(super) outbox: Rc<Outbox>,
-    pub(super) capabilities: Cell<Capabilities>,
+    pub(super) is_too_old: Cell<bool>,
     pending: RefCell<BTreeMap<u64, Slot>>,
     last_id: Cell<u64>,
     /// When the first request was queued after the last received data.
@@ -295,7 +294,7 @@ impl Connection {
         let connection = Self {
             info,
             outbox,
-            capabilities: Cell::new(Capabilities::NONE),
+            is_too_old: Cell::new(false),
             pending: RefCell::default(),
             last_id: Cell::new(EXCHANGE_ID),
             asked: Cell::default(),
@@ -321,6 +320,9 @@ impl Connection {
         stamp: Option<Rc<Stamp>>,
         write_body: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Answer, PeerError> {
+        if self.is_too_old.get() {
+            return Err(PeerError::TooOld);
+        }
         if self.pending.borrow().len() >= PENDING_MAX {
             return Err(PeerError::Busy);
         }
@@ -342,8 +344,9 @@ impl Connection {
     /// Stores an answer. Answers to requests that were dropped are ignored.
     pub(super) fn answered(&self, id: u64, answer: Result<Vec<u8>, PeerError>) {
         if id == EXCHANGE_ID {
-            return self.learn_capabilities(answer);
+            return self.check_capabilities(answer);
         }
+        let answer = if self.is_too_old.get() { Err(PeerError::TooOld) } else { answer };
         self.outbox.answered(id);
         let mut pending = self.pending.borrow_mut();
         let Some(slot) = pending.get_mut(&id).filter(|slot| slot.answer.is_none()) else { return };

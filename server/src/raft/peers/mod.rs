@@ -61,6 +61,12 @@ use crate::raft::types::Membership;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerError {
+    /// The peer lacks a capability of the last release.
+    #[error(
+        "the node runs a release before 0.10.0, or has rollback-to below 0.7.0; bring the cluster to 0.10.0 \
+         without that setting first, or stop all nodes and upgrade them together"
+    )]
+    TooOld,
     /// No address is known for the node.
     #[error("no address is known for the node")]
     UnknownNode,
@@ -99,7 +105,11 @@ impl PeerError {
     /// Returns whether the request certainly did not reach the peer.
     pub fn not_sent(&self) -> bool {
         match self {
-            Self::Closed | Self::TimedOut | Self::Refused { .. } | Self::Malformed => false,
+            Self::Closed
+            | Self::TimedOut
+            | Self::Refused { .. }
+            | Self::Malformed
+            | Self::TooOld => false,
             Self::UnknownNode
             | Self::Unreachable(_)
             | Self::Busy

@@ -270,7 +270,7 @@ impl<E: Env> Peers<E> {
             }
             peer::PING => return outbox.pong(id),
             peer::REPLY => return outbox.answered(id),
-            // Answered also without a cluster: the capabilities of a new node decide its admission.
+            // Answered also without a cluster, or a new node would count as too old.
             peer::ENVELOPE if !is_for_shard(frame.body) => {
                 return reply(outbox, id, answer_envelope(frame.body, self.capabilities.get()));
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_protocol::peer::envelope::{Capabilities, SNAPSHOT_PLACE};
+use leasehold_protocol::peer::envelope::SNAPSHOT_PLACE;
 use openraft::{AsyncRuntime, Instant as _};
 
 use crate::env::{Env, within};
@@ -88,9 +88,8 @@ impl<E: Env> Turns<E> {
 
     async fn ask(&self, node: NodeId) -> Option<(u64, NodeId)> {
         let question = Notice { shard: self.shard, body: Vec::new() };
-        let capability = Capabilities::SNAPSHOT_PLACE;
-        let call = self.peers.call_if_capable(node, capability, SNAPSHOT_PLACE, &question);
-        let answer = within::<E, _>(ANSWER_TIMEOUT, call).await?.ok()??;
+        let call = self.peers.call_in_envelope(node, SNAPSHOT_PLACE, &question);
+        let answer = within::<E, _>(ANSWER_TIMEOUT, call).await?.ok()?;
         Some((codec::decode(&answer).ok()?, node))
     }
 }

@@ -200,7 +200,7 @@ impl<E: Env> Shard<E> {
     ) {
         let chores = self.take_chores_before(&command);
         if chores.is_empty() {
-            return self.push_if_supported(command, slot);
+            return self.push(command, slot);
         }
         // The request paces this work, so it takes no room from the steps.
         let step = self.cleanup.begin_step(0);
@@ -225,7 +225,7 @@ impl<E: Env> Shard<E> {
             // Without a majority, the client must soon hear that it can try elsewhere.
             let limit = slot.deadline.since(shard.clock.now()).min(shard.group.failover());
             within::<E, _>(limit, finished).await;
-            shard.push_if_supported(command, slot);
+            shard.push(command, slot);
         });
     }
 

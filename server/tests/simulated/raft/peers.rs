@@ -214,7 +214,7 @@ fn a_question_at_an_address_leaves_nothing_behind() {
                 async move { peers.ask_at(NodeId(node), addr, ASK, b"hello", PATIENCE).await };
             SimWorld::current().spawn_in(one.domain, asked).await.expect("nobody kills the node")
         };
-        assert_eq!(ask_at(4, "elsewhere:1").await, Ok((b"hello".to_vec(), Capabilities::CURRENT)));
+        assert_eq!(ask_at(4, "elsewhere:1").await, Ok(b"hello".to_vec()));
         assert_eq!(ask(&one, 4).await, Err(PeerError::UnknownNode));
         let other = ask_at(5, "elsewhere:1").await;
         let code = ErrorCode::NO_SUCH_NODE;

@@ -26,7 +26,7 @@ fn a_node_without_a_cluster_tells_its_capabilities() {
             peers.ask_at(NodeId(4), "new:1", peer::BIRTH_QUERY, b"who", PATIENCE).await
         };
         let answer = SimWorld::current().spawn_in(one.domain, query).await.expect("it lives");
-        assert_eq!(answer, Ok((b"who".to_vec(), Capabilities::CURRENT)));
+        assert_eq!(answer, Ok(b"who".to_vec()));
     });
 }
 
@@ -45,5 +45,17 @@ fn a_later_release_s_envelopes_cost_no_connection() {
         assert_eq!(send_envelope(&one, vec![0]).await, Err(ErrorCode::MALFORMED));
         assert_eq!(one.peers.connects(NodeId(2), Class::Forward), 1);
         assert!(two.echo.asked.borrow().is_empty());
+    });
+}
+
+#[test]
+fn a_node_that_lacks_a_capability_is_refused_on_one_connection() {
+    run(3, async {
+        let (_net, one, two) = pair();
+        two.peers.capabilities.set(Capabilities(Capabilities::CURRENT.0 & !Capabilities::LOAD.0));
+        for _ in 0..3 {
+            assert_eq!(ask_as(&one, 2, Class::Forward, b"who").await, Err(PeerError::TooOld));
+        }
+        assert_eq!(one.peers.connects(NodeId(2), Class::Forward), 1);
     });
 }

@@ -1,5 +1,5 @@
-//! The five features that travel as special values in older messages. Released nodes send and expect
-//! these values, so they stay. Do not add to them: a new feature uses the `envelope`.
+//! Four features that travel as special values in other messages. Do not add to them: a new feature uses the
+//! `envelope`.
 
 // 1. A `List` with a prefix that no key has, because keys are UTF-8, asks for the shard's revision.
 
@@ -15,20 +15,13 @@ pub const LIMIT_IF_WATCHED: u32 = 2;
 /// The `within_ms` of such a request. It excludes no loss.
 pub const RECALL: u64 = u64::MAX - 1;
 
-// 3. The kind of a reply is sent as a request, because only the kinds of a birth reach a node of
-// 0.4.0 or earlier that is no member yet.
-
-/// Asks a node without capabilities whether it can read an access policy. Both bodies are empty,
-/// and a node before 0.4.0 refuses the request.
-pub const KNOWS_POLICIES: u8 = super::BIRTH_ANSWER;
-
-// 4. In a cluster with an access policy, a `FORWARD` names the edition that admitted its client.
+// 3. In a cluster with an access policy, a `FORWARD` names the edition that admitted its client.
 
 /// The first byte of such a body, which is no request's kind. The edition follows as a
 /// little-endian `u64`, and then the request.
 pub const EDITION_MARK: u8 = 0;
 
-// 5. The version in a `NodeStatus` may end with a flag, as in `0.4.0+stuck`. Clients see it too.
+// 4. The version in a `NodeStatus` may end with a flag, as in `0.10.0+stuck`. Clients see it too.
 
 /// The flag of a node that cannot commit, or makes no progress.
 pub const STUCK: &str = "stuck";
