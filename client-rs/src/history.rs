@@ -9,7 +9,6 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::history::{HistoryPosition, HistoryReply, HistoryRequest};
 use leasehold_protocol::ids::{ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;

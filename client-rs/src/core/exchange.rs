@@ -410,11 +410,6 @@ impl Core {
                 self.renew_answered(batch, result, sent_at);
             }
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
-            Owner::Close { shard, lease, secret, key, end: LeaseEnd::AbandonOrClose }
-                if is_unsupported =>
-            {
-                self.start_close(shard, lease, secret, key, self.now.after(self.timing.call));
-            }
             Owner::Close { shard, lease, key, .. } => {
                 if result.is_ok() {
                     self.report_lease(shard, lease, None);

@@ -33,8 +33,6 @@ pub(super) const STOPPING_SHARE: u32 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LeaseEnd {
     Close,
-    /// No hold has a lock-delay, so the lease is closed if the nodes are too old to abandon it.
-    AbandonOrClose,
     Abandon,
     /// It is abandoned because no renewal came in time.
     RanOut,
@@ -127,7 +125,7 @@ impl Core {
         cause.clone_into(&mut self.interruption);
         for id in self.ops.ids(|op| op.cell.is_some() && op.release.is_none()) {
             let op = self.ops.get_mut(&id).expect("just listed");
-            op.end = if op.needs_delay() { LeaseEnd::Abandon } else { LeaseEnd::AbandonOrClose };
+            op.end = LeaseEnd::Abandon;
         }
     }
 
