@@ -9,7 +9,7 @@
 //! DIR/restore    what the cluster's birth takes over from an older cluster, if anything
 //! DIR/policy     a copy of the cluster's access policy, if it has one
 //! DIR/heritage   what a later cluster must know of this one; in `keep-dir` if there is one
-//! DIR/kept       the same for release 0.6.0
+//! DIR/kept       an older form of that, which the next heritage replaces
 //! DIR/consent    an operator has run `leaseholdd bootstrap`
 //! DIR/superseded  a later cluster has replaced this one: the node neither votes nor serves any more
 //! DIR/discarded  the directory is being emptied

@@ -13,7 +13,7 @@ use leasehold_protocol::quarantine::{Closure, Quarantine};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::file::{self, FileError, FileKind};
-use super::kept::Kept;
+use super::kept::{KEPT, Kept};
 use super::restore::{POLICY_WAIT_MS, RestorePlan, advance, outrun, quarantine_ms, token_base};
 use crate::config::HERITAGE_FILE;
 
@@ -269,14 +269,6 @@ impl Heritage {
         self.ancestors.iter().any(|(ancestor, _)| *ancestor == record.cluster)
     }
 
-    /// Returns the part that release 0.6.0 knows.
-    pub fn kept(&self) -> Option<Kept> {
-        let Self { name, cluster, token_base, .. } = self.clone();
-        // Without the quarantine's margin, which is added again.
-        let ttl_ms = self.ttl_ms.max(self.quarantine().wait_ms / 1_000 * 1_000);
-        self.is_known().then_some(Kept { name, cluster, token_base, ttl_ms })
-    }
-
     /// Reads the files in a directory, if it has any.
     pub fn load(dir: &Path) -> Result<Option<Self>, FileError> {
         Ok(match (file::load::<Self>(dir, HERITAGE_FILE, FileKind::Heritage)?, Kept::load(dir)?) {
@@ -291,13 +283,10 @@ impl Heritage {
         })
     }
 
-    /// Replaces the files in a directory durably.
+    /// Replaces the files in a directory durably. `load` has merged the older one.
     pub fn store(&self, dir: &Path) -> Result<(), FileError> {
         file::store(dir, HERITAGE_FILE, FileKind::Heritage, self)?;
-        match self.kept() {
-            Some(kept) if Kept::load(dir)?.as_ref() != Some(&kept) => kept.store(dir),
-            _ => Ok(()),
-        }
+        file::remove(&dir.join(KEPT))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The part of a `Heritage` that release 0.6.0 knows. Nodes still write it, for a rollback.
+//! The part of a `Heritage` that release 0.6.0 stored. It is only read.
 
 use std::path::Path;
 
@@ -27,9 +27,5 @@ impl Kept {
     /// Reads the file in a directory, if it is there.
     pub fn load(dir: &Path) -> Result<Option<Self>, FileError> {
         file::load(dir, KEPT, FileKind::Kept)
-    }
-
-    pub(super) fn store(&self, dir: &Path) -> Result<(), FileError> {
-        file::store(dir, KEPT, FileKind::Kept, self)
     }
 }

@@ -10,7 +10,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process::beside_others;
 use leasehold_harness::stall;
-use leasehold_server::identity::Kept;
+use leasehold_server::identity::Heritage;
 use serde_json::json;
 
 use crate::init::ended;
@@ -168,8 +168,8 @@ fn slow_all_nodes_lose_their_data_and_keep_every_guarantee() {
 
     // A node that dies before it has stored the end of the quarantine passes the whole length on.
     let kept_ttl_ms = |id| {
-        let kept = Kept::load(&data(&site, id).with_file_name("keep")).expect("readable");
-        kept.map(|kept| kept.ttl_ms)
+        let kept = Heritage::load(&data(&site, id).with_file_name("keep")).expect("readable");
+        kept.map(|kept| kept.ttl_ms.max(kept.quarantine_ms / 1_000 * 1_000))
     };
     until("all keep the lower limit", || (1..=3).all(|id| kept_ttl_ms(id) == Some(5_000)));
 

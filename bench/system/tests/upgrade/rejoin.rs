@@ -19,7 +19,7 @@ fn rejoin(rig: &mut Rig, seat: u64, version: Version, leader: u64) {
     rig.restart_empty(seat, version);
     rig.cluster.wait_ready(PATIENCE).expect("it rejoins");
     until("it votes", || rig.voters(version).contains(&(old + SEATS)));
-    assert!(rig.cluster.data_dir(seat).with_extension("keep").join("kept").exists());
+    assert!(rig.cluster.data_dir(seat).with_extension("keep").join("heritage").exists());
 }
 
 #[test]
