@@ -6,9 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use leasehold::Error;
 use leasehold::admin::{Admin, ApplyPolicy, PolicyStatus};
-use leasehold::error::ErrorCode;
 use leasehold_input::{pem, toml};
 use leasehold_protocol::access::UNCHANGED;
 use serde_json::{Value, json};

@@ -12,7 +12,6 @@ use leasehold::keys::{Holder, KeyState, LastEnd, Waiter, WaiterDetails};
 use leasehold::lock::Mode;
 use leasehold::watch::{EndReason, WatchTarget};
 use leasehold::{Client, Error};
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use super::{Check, Finding};
 use crate::config::{Config, HERITAGE_FILE};
 use crate::env::Clock as _;
-use crate::identity::{Heritage, is_ahead};
+use crate::identity::{Heritage, KEPT, is_ahead};
 use crate::rt::clock::OsClock;
 
 const LOSS: Check = Check("loss-of-all-disks");
@@ -24,7 +24,7 @@ pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
         } else {
             LOSS.warning(
                 format_args!("{what}; {IF_LOST}, they outlast the quarantine"),
-                format_args!("once `leasehold sessions` shows none, delete {HERITAGE_FILE} in {}, and restart the node with its data", process.data_dir.display()),
+                format_args!("once `leasehold sessions` shows none, delete {HERITAGE_FILE} and any file {KEPT} in {}, and restart the node with its data", process.data_dir.display()),
             )
         });
     }

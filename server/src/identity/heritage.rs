@@ -286,7 +286,11 @@ impl Heritage {
     /// Replaces the files in a directory durably. `load` has merged the older one.
     pub fn store(&self, dir: &Path) -> Result<(), FileError> {
         file::store(dir, HERITAGE_FILE, FileKind::Heritage, self)?;
-        file::remove(&dir.join(KEPT))
+        if file::exists(&dir.join(KEPT))? {
+            file::remove(&dir.join(KEPT))?;
+            file::sync_dir(dir)?;
+        }
+        Ok(())
     }
 }
 

@@ -66,7 +66,7 @@ pub use group::{
 pub use machine::ApplySink;
 pub use member::{GroupMembers, MemberError};
 pub use message::{Notice, RaftMessage};
-pub use peers::{Class, Identity, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
+pub use peers::{Class, Identity, PeerAnswer, PeerError, PeerInfo, PeerService, Peers, seal};
 pub use placement::{Cause, TransferReason, Voter, is_clearly_slower};
 pub use remains::{RemainsError, remains};
 pub use spec::{GroupSpec, SpecError, Timings};

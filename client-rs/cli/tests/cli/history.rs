@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leasehold_fake::TestServer;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::pipe::Pipe;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::real::{Real, kill};
-use crate::{PATIENCE, eventually, exits, run, text};
+use crate::{PATIENCE, eventually, text};
 
 #[track_caller]
 fn said(real: &Real, arguments: &[&str]) -> String {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hyper_util::client::special::Client;
+use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use leasehold::keys::EndReason;
 use leasehold_grpc::locks_client::LocksClient;
