@@ -53,7 +53,7 @@ pub enum AccessAction {
     EndSessions(EndSessions),
     /// From a node to another only.
     Internal(InternalAction),
-    /// Asks from which clusters the policy descends. A node before 0.7.0 answers `malformed`.
+    /// Asks from which clusters the policy descends.
     Ancestors,
 }
 

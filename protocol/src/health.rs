@@ -24,7 +24,7 @@ pub struct HealthReply {
     /// What is wrong, the most serious first.
     #[rkyv(with = Packed)]
     pub problems: Vec<Problem>,
-    /// The nodes that have reported recently. Nodes before 0.4.0 never do.
+    /// The nodes that have reported recently.
     #[rkyv(with = Packed)]
     pub nodes: Vec<NodeHealth>,
 }

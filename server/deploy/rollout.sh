@@ -31,12 +31,12 @@ retry() {
 # page POD ROUTE
 page() { "${kubectl[@]}" get --raw "/api/v1/namespaces/$namespace/pods/$1:7402/proxy/$2" 2>&1; }
 
-# may_stop POD: a pod that is not ready may need this change as its repair, and one before 0.4.0 has no /stopz.
+# may_stop POD: a pod that is not ready may need this change as its repair.
 may_stop() {
     local state answer
     state=$(get "pod/$1" "$ready") || return
     [[ $state = True && -z ${SKIP_STOPZ:-} ]] || return 0
-    if answer=$(page "$1" stopz) || [[ $answer == *"(NotFound)"* ]]; then return; fi
+    if answer=$(page "$1" stopz); then return; fi
     echo "its /stopz does not agree: $answer"
     # kubectl does not show the text of a refusal.
     page "$1" metrics | grep -E '^leasehold_(problem|nodes_may_fail|peer_silence_seconds)'

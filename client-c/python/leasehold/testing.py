@@ -94,6 +94,6 @@ class TestNode:
         line: str = self._process.stdout.readline()
         if not line:
             raise RuntimeError(
-                "leaseholdd has exited; see its error output. A test node needs version 0.3.0 or newer"
+                "leaseholdd has exited; see its error output"
             )
         return line.rstrip("\n")

@@ -11,7 +11,7 @@ PODS = ["leasehold-0", "leasehold-1", "leasehold-2"]
 SERVER = "https://127.0.0.1:6443"
 # The address of all pods. The API server connects to no pod on a loopback address.
 POD_IP = "192.0.2.1"
-# Plays the pods' port 7402, and answers with the code in the file `stopz`. Nodes of 0.3.0 answer 404.
+# Plays the pods' port 7402, and answers with the code in the file `stopz`.
 PORT = f"""
 import http.server, pathlib
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -50,7 +50,7 @@ class Rollout(Isolated):
         )
         self.kubectl("create namespace locks")
         self.inside("ip", "address", "add", POD_IP, "dev", "lo")
-        (self.home / "stopz").write_text("404")
+        (self.home / "stopz").write_text("200")
         (self.home / "port.py").write_text(PORT)
         self.serve(f"{sys.executable} port.py")
 

@@ -94,8 +94,7 @@ pub struct Limits {
     pub state_size_max: usize,
     /// Of the watches of one shard.
     pub watch_sizes: Sizes,
-    /// The number of entries above which the member table forgets the earlier ids of each seat. A cluster
-    /// that never gets there can still be rolled back to 0.5.0.
+    /// The number of entries above which the member table forgets the earlier ids of each seat.
     pub table_len_usual: usize,
 }
 

@@ -107,7 +107,7 @@ pub enum TransferReason {
 /// A shard's recent moves away from slow leaders.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
-    /// Only nodes of 0.4.0 read this.
+    /// Unused, but a part of the layout.
     count: u32,
     /// Those that did not help, or of which that is not known yet.
     futile: u32,

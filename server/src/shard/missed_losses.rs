@@ -1,7 +1,7 @@
 //! Fetches the losses that this node has missed from its peers, after a start or a snapshot.
 //!
-//! The question is an ordinary `History` request, so a leader of 0.3.0 answers it too. Later releases
-//! recognise it, and also answer as followers, because the leader may be the node that knows least.
+//! The question is a `History` request with a special value. Followers answer it too, because the leader may be the
+//! node that knows least.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -232,8 +232,7 @@ impl<E: Env> Shard<E> {
         }
         format!(
             "A TTL is {least} to {most} milliseconds in this cluster (see election-max-ms, \
-             --fast-failover and ttl-max-s). Only a minimum hold can be longer, with a client of \
-             0.7.0 or later."
+             --fast-failover and ttl-max-s). Only a minimum hold can be longer."
         )
     }
 

@@ -226,10 +226,7 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
     for (name, text) in secrets {
         dir.put(path_of(&name), format!("{HEADER}{kind}{text}"), 0o600);
     }
-    // Only the chart of 0.5.0 reads this value.
-    let old = fs::read_to_string(own.join("values.yaml")).unwrap_or_default();
-    let released = old.split_inclusive('\n').find(|line| line.starts_with("firstStartUntil:"));
-    let values = format!("{HEADER}members: {}\n{}", node.peers.len(), released.unwrap_or_default());
+    let values = format!("{HEADER}members: {}\n", node.peers.len());
     let storage = client::read_text(&own.join(STORAGE_VALUES)).unwrap_or_default();
     dir.put(own.join("values.yaml"), values + &storage, 0o644);
     Ok(())

@@ -484,9 +484,7 @@ fn with_peers(text: &str, node: &Node, peers: &BTreeMap<u64, HostPort>) -> Resul
     let list = nodes::peer_list(peers);
     config::parse_peers(&list.join(","))?;
     let text = edit::set(text, None, "peers", Some(list.into()))?;
-    // Without `join`, nodes before 0.3.0 refuse other numbers of peers.
-    let may_refuse = !node.dir.join(cert::CRL).exists() && !matches!(peers.len(), 3 | 5);
-    if peers.len() == 1 || node.id.is_none() || may_refuse {
+    if peers.len() == 1 || node.id.is_none() {
         return edit::set(&text, None, "join", (peers.len() > 1).then_some(Value::Boolean(true)));
     }
     Ok(text)

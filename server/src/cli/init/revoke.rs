@@ -159,9 +159,6 @@ pub(super) fn enable(dir: &mut Directory) -> Result<String, String> {
         return Ok(text);
     }
     let nodes = Node::all(dir)?;
-    if nodes.iter().any(|node| node.text("tls-crl").is_none()) {
-        text += "every node must run 0.3.0 or later: older nodes refuse these files\n";
-    }
     for node in &nodes {
         let config = node.dir.join(CONFIG);
         match node.text("tls-crl") {

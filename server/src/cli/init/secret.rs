@@ -56,7 +56,7 @@ impl Secret {
                 }
                 dir.commit()?;
                 Ok(format!(
-                    "every node must run 0.3.0 or later\n{restart}when all have restarted, give \
+                    "{restart}when all have restarted, give \
                      the new secret to operators who use --secret-file, and run {last}\n"
                 ))
             }
