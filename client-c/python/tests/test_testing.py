@@ -48,7 +48,7 @@ class Helper(unittest.TestCase):
         with mock.patch.dict(os.environ, LEASEHOLDD="no-leaseholdd"):
             self.assertRaisesRegex(FileNotFoundError, "leasehold-server package", TestNode)
         with mock.patch.dict(os.environ, LEASEHOLDD="false"):
-            self.assertRaisesRegex(RuntimeError, "0.3.0", TestNode)
+            self.assertRaisesRegex(RuntimeError, "has exited", TestNode)
 
 
 if __name__ == "__main__":

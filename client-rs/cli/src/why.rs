@@ -51,7 +51,7 @@ pub(super) struct Facts {
     was_minimum_hold: bool,
     /// Whether the history cannot tell why the lease of the last hold ended.
     is_unexplained: bool,
-    /// Has the last loss. Empty if the nodes are too old.
+    /// Has the last loss.
     past: History,
     /// Why a free key is not granted.
     quarantine: Option<String>,

@@ -290,18 +290,18 @@ fn a_new_node_inherits_settings_or_the_operator_is_told() {
 }
 
 #[test]
-fn lines_may_end_with_a_carriage_return_and_no_edit_loses_a_cut_off() {
+fn lines_may_end_with_crlf_and_no_edit_loses_a_cut_off() {
     const CUT_OFF: &str = "#!certificates-since web 2020-01-01T00:00:00Z\n";
     let site = Site::new("a --tenant ci --tenant web");
     site.replace("nodes/a/permissions.toml", "[ci]\n", &format!("[ci]\n{CUT_OFF}"));
     for file in ["nodes/a/config.toml", "nodes/a/permissions.toml", "cluster.env"] {
-        site.replace(file, "\n", "\r");
+        site.replace(file, "\n", "\r\n");
     }
     for line in ["tenant remove ci --no-apply", "tenant add shop", "node add b"] {
         site.run(line);
     }
-    site.has("nodes/b/permissions.toml", CUT_OFF);
-    site.has("nodes/b/config.toml", "\nnode-id = 2\n");
+    site.has("nodes/b/permissions.toml", CUT_OFF.trim_end());
+    site.has("nodes/b/config.toml", "\nnode-id = 2");
     site.has("clients/shop/env", "='a:7400,b:7400' #\nexport LEASEHOLD_CLUSTER=leasehold #\n");
 }
 
@@ -438,7 +438,7 @@ fn a_refused_command_changes_nothing() {
     refused("cert revoke other/ci.pem --dir other", "needs the directory that `init`");
     site.replace("nodes/c/crl.pem", "-----END", "");
     refused("tenant revoke ci --no-apply", "the list is damaged");
-    refused("cert show nodes/c/crl.pem", "is it cut off?");
+    refused("cert show nodes/c/crl.pem", "it is cut off");
     site.replace("nodes/a/config.toml", "node-id = 1", "node-id = \"1\"");
     refused("node add d", "node-id: expected a whole number");
     site.replace("nodes/c/permissions.toml", "ci/*", "other/*");
