@@ -52,7 +52,9 @@ async fn a_test_node_has_shards_and_pauses() {
 
 #[test]
 fn a_missing_or_failing_server_is_explained() {
-    for (program, advice) in [("no-leaseholdd", "leasehold-server package"), ("false", "has exited")] {
+    for (program, advice) in
+        [("no-leaseholdd", "leasehold-server package"), ("false", "has exited")]
+    {
         let error = TestNode::start_program(program).unwrap_err().to_string();
         assert!(error.contains(advice), "{error}");
     }

@@ -55,7 +55,8 @@ fn change_secrets_and_values(site: &Site) {
     assert_ne!(read("secrets/leasehold"), nodes);
     for (name, released) in names.into_iter().zip(released) {
         let now = read(name);
-        let has_effect = |line: &&str| !line.starts_with('#') && !line.starts_with("firstStartUntil");
+        let has_effect =
+            |line: &&str| !line.starts_with('#') && !line.starts_with("firstStartUntil");
         for line in released.lines().filter(has_effect) {
             assert!(now.lines().any(|it| it == line), "{name} has lost {line}");
         }
