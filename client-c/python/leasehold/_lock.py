@@ -28,6 +28,7 @@ from ._users import Closer, Users
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
 _NOT_OWNER, _NOT_QUEUED, _BAD_HANDLE, _FORKED, _PENDING, _EXPIRED = 309, 312, 602, 603, 605, 610
+_SESSION_CLOSED = 611
 
 # The handles that were in use when their client was closed. No later close confirms their ends.
 _outlasting: set[int] = set()
@@ -505,6 +506,10 @@ def _release(handle: int) -> None:
         check_handle(handle)
     except LockLost as error:
         lost = error  # Says more than the release will.
+    if lost is None and handle in _outlasting:
+        # The close has stopped the work a moment before it ends the hold.
+        abandon(handle)
+        raise _lost(_library.error_of(_SESSION_CLOSED))
     try:
         with _waiting.delaying_exit() if handle in _outlasting else contextlib.nullcontext():
             _outlasting.discard(handle)

@@ -40,6 +40,20 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
         async with self.client.lock("asyncio/held", wait=PATIENCE):
             pass
 
+    async def test_a_close_ends_a_block_with_a_loss_however_soon_it_is_left(self) -> None:
+        async def work(lock: leasehold.Lock, entered: asyncio.Event) -> None:
+            async with lock:
+                entered.set()
+                await asyncio.Event().wait()
+
+        for number in range(50):
+            client, entered = connect(), asyncio.Event()
+            task = asyncio.create_task(work(client.lock(f"asyncio/closed/{number}"), entered))
+            await entered.wait()
+            await client.close_async()
+            with self.assertRaises(leasehold.LockLost):
+                await task
+
     async def test_a_cancelled_block_gives_the_lock_back(self) -> None:
         entered = asyncio.Event()
 
