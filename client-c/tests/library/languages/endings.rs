@@ -93,6 +93,8 @@ fn close_ends_the_calls_in_flight_and_leaves_nothing_behind() {
     let users = scene.users(LONG_TTL, "");
     close_all(&users);
     for user in &users {
+        // A lock that is in use passes on only now.
+        user.lock.ask("release").gives(ENDED_BY_CLOSE);
         scene.rival.await_free(&user.held_key);
         scene.rival.await_waiters(&user.wanted_key, 0);
     }
