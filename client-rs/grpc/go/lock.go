@@ -24,12 +24,12 @@ type Lock struct {
 	reported atomic.Int64 // when Progress was last called, as the time since began
 	began    time.Time
 
-	minHoldEnd  time.Duration // on the client's clock
-	releaseOnce func() error
+	minHoldEnd   time.Duration // on the client's clock
+	releaseOnce  func() error
 	released     context.Context // cancelled when the release has ended
 	noteReleased context.CancelFunc
-	isWorking   atomic.Bool   // Run has begun its work
-	proclaiming chan struct{} // full during Proclaim
+	isWorking    atomic.Bool   // Run has begun its work
+	proclaiming  chan struct{} // full during Proclaim
 
 	riskMu sync.Mutex
 	risk   context.Context // cancelled while the lock is at risk; nil until somebody asks

@@ -23,7 +23,7 @@ const (
 // only every 30 s.
 type name struct {
 	text, host, port string
-	proxied          bool // the proxy looks the host up
+	proxied          bool   // the proxy looks the host up
 	proxy            string // its address, without credentials
 
 	settled     context.Context // ends with the first look-up
