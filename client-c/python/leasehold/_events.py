@@ -70,6 +70,7 @@ class Dispatcher:
         self._receivers: dict[int, Receiver] = {}
         # The granted locks and partitions, by their handles.
         self.held: dict[int, Users] = {}
+        self.is_closing = False
         self._end: Event | None = None
         self._process = os.getpid()
         # Under gevent the thread is a greenlet, which must not wait inside the library. It waits for

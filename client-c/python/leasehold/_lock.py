@@ -387,13 +387,15 @@ class Lock(_library.HasHandle):
         try:
             turn.blocks += blocks
             yield turn
-        except BaseException:
+        except BaseException as error:
             turn.blocks -= blocks
             if turn.is_first():
                 give_back(turn.handle.value)
                 self._vacate(turn)
             else:
                 turn.leave()
+            if isinstance(error, LockLost) and self._dispatcher.is_closing:
+                raise _library.error_of(_BAD_HANDLE) from None  # It has crossed the close.
             raise
 
     @contextlib.contextmanager
@@ -461,6 +463,7 @@ def check_handle(handle: int) -> None:
 
 def prepare_close(dispatcher: Dispatcher, closer: Closer) -> None:
     """Gives back the locks that nobody uses, and keeps the close from freeing the others."""
+    dispatcher.is_closing = True
     for handle, users in dispatcher.held.copy().items():
         if users.may_work_after(closer):
             _outlasting.add(handle)
