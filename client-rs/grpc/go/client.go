@@ -178,6 +178,21 @@ func (c *Client) closeGateways() {
 	}()
 }
 
+// whileOpen makes Close end a call, although the connections may stay for the releases.
+func (c *Client) whileOpen(parent context.Context, call func(context.Context) error) error {
+	if c.open.Err() != nil {
+		return errClosed()
+	}
+	ctx, cancel := context.WithCancel(parent)
+	defer cancel()
+	defer context.AfterFunc(c.open, cancel)()
+	err := call(ctx)
+	if _, isOurs := err.(*Error); isOurs && ctx.Err() != nil && parent.Err() == nil {
+		return errClosed()
+	}
+	return err
+}
+
 // beginTask makes Close wait for tasks.Done. It returns false if Close has begun.
 func (c *Client) beginTask() bool {
 	c.admission.Lock()
@@ -208,7 +223,12 @@ func (c *Client) GoString() string { return c.String() }
 
 // Get reads a key, including every change that was acknowledged before the call.
 func (c *Client) Get(ctx context.Context, key string) (*Key, error) {
-	return hedge(ctx, c, func(ctx context.Context, g *gateway) (*Key, error) {
-		return invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
+	var read *Key
+	err := c.whileOpen(ctx, func(ctx context.Context) (err error) {
+		read, err = hedge(ctx, c, func(ctx context.Context, g *gateway) (*Key, error) {
+			return invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
+		})
+		return err
 	})
+	return read, err
 }

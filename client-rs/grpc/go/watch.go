@@ -107,6 +107,13 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 // outage, and opens another stream. It calls restart if a new cluster has made the position void.
 func follow[M any](ctx context.Context, c *Client, key string, outage *M, receive func(*M) error,
 	restart func(), open func(context.Context, *gateway) (grpc.ClientStream, error)) error {
+	return c.whileOpen(ctx, func(ctx context.Context) error {
+		return followUntilDone(ctx, c, key, outage, receive, restart, open)
+	})
+}
+
+func followUntilDone[M any](ctx context.Context, c *Client, key string, outage *M, receive func(*M) error,
+	restart func(), open func(context.Context, *gateway) (grpc.ClientStream, error)) error {
 	var stop error // from receive; retry must not take it for a failure of the stream
 	hasBegun := false
 	read := func(g *gateway) error {
