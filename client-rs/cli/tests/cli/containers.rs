@@ -96,7 +96,7 @@ fn a_process_that_may_not_be_signalled_is_named() {
     }
     let server = TestServer::start();
     let script = format!(
-        "{AS_NOBODY} sh -c 'echo ready; exec sleep 60' 2>/dev/null & read line; echo $! >&2"
+        "{AS_NOBODY} sh -c 'echo ready; exec sleep 60' 2>/dev/null & read line; echo $! >&2; exit 3"
     );
     let mut command = Command::new("setpriv");
     command.args(["--bounding-set", "-kill", "--inh-caps", "-kill", PROGRAM, "--json"]).args(LONG);
@@ -106,7 +106,7 @@ fn a_process_that_may_not_be_signalled_is_named() {
     job.let_exit();
     let pid = next();
     assert_eq!(next(), json!({"event": "out_of_reach", "pids": [pid]}));
-    assert_eq!(job.code(), Some(0));
+    assert_eq!(job.code(), Some(3));
     assert!(server.tokens("k").is_empty());
     send(pid.as_i64().expect("a number") as i32, Signal::KILL);
 }
