@@ -1,4 +1,4 @@
-//! PostgreSQL's function under holders that pause, roll back, use a pool and freeze. They have an ordinary role.
+//! The SQL function under holders that pause, roll back, use a pool and freeze. They have an ordinary role.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
