@@ -18,7 +18,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -98,10 +97,7 @@ type Client struct {
 	beginClose context.CancelFunc
 	tasks      sync.WaitGroup // the goroutines that may have something to give back
 	admission  sync.Mutex     // keeps the first task from beginning during Close
-
-	unreleased      sync.WaitGroup // the locks that have outlasted Close
-	unreleasedCount atomic.Int32
-	closeOnce       sync.Once
+	late       lateReleases
 }
 
 // Connect returns a client as soon as one gateway has reached the cluster with the client's
@@ -126,7 +122,7 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 		return nil, err
 	}
 	c := &Client{config: config, now: now, pace: pace, gateways: gateways, limitsWaits: limitsWaits}
-	c.scouts = make(chan struct{}, maxScouts)
+	c.scouts, c.late.token = make(chan struct{}, maxScouts), token
 	c.config.AccessToken = "" // somebody may print the client
 	c.open, c.beginClose = context.WithCancel(context.Background())
 	if err := c.probe(ctx); err != nil {
@@ -162,23 +158,11 @@ func (c *Client) Close() error {
 	c.beginClose()
 	c.admission.Unlock()
 	c.tasks.Wait()
-	c.closeOnce.Do(c.closeGateways)
+	c.gateways.close()
 	return nil
 }
 
-// closeGateways keeps the connections for as long as a lock may still be released.
-func (c *Client) closeGateways() {
-	if c.unreleasedCount.Load() == 0 {
-		c.gateways.close()
-		return
-	}
-	go func() {
-		c.unreleased.Wait()
-		c.gateways.close()
-	}()
-}
-
-// whileOpen makes Close end a call, although the connections may stay for the releases.
+// whileOpen ends a call as soon as Close begins, although the connections stay until it returns.
 func (c *Client) whileOpen(parent context.Context, call func(context.Context) error) error {
 	if c.open.Err() != nil {
 		return errClosed()

@@ -62,9 +62,16 @@ func (l *Lock) discard() { l.giveBack(0, false) }
 func (l *Lock) giveBack(at time.Duration, lost bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), min(l.want.ttl, answerTimeout))
 	defer cancel()
-	_, err := hedge(ctx, l.client, func(ctx context.Context, g *gateway) (any, error) {
-		return nil, otherClusterIsUnavailable(l.sendRelease(ctx, g, at-l.client.now(), lost))
-	})
+	through := func(c *Client) error {
+		_, err := hedge(ctx, c, func(ctx context.Context, g *gateway) (any, error) {
+			return nil, otherClusterIsUnavailable(l.sendRelease(ctx, g, at-c.now(), lost))
+		})
+		return err
+	}
+	err := through(l.client)
+	if errors.Is(err, ErrClosed) && l.client.now() < l.validity.Load().endAt {
+		return l.client.reconnected(through)
+	}
 	return err
 }
 
@@ -91,27 +98,15 @@ func (l *Lock) keep() {
 	}
 	switch err := l.Err(); {
 	case errors.Is(err, ErrClosed):
-		l.outlastClose()
+		l.awaitWork()
 	case errors.Is(err, ErrReleased):
 		l.Release() // Close waits for it. A lost lock stays taken, so that its work has time to stop.
 	}
 }
 
-// outlastClose leaves the release to the lock's work. It returns when Close need not wait any longer.
-func (l *Lock) outlastClose() {
-	c := l.client
-	valid, stop := context.WithTimeout(l.released, l.validity.Load().endAt-c.now())
+// awaitWork gives the work of [Client.Run] time to return and release the lock, before Close goes on.
+func (l *Lock) awaitWork() {
 	if l.isWorking.Load() {
-		sleep(valid, answerTimeout)
+		sleep(l.released, min(answerTimeout, l.validity.Load().endAt-l.client.now()))
 	}
-	if valid.Err() != nil {
-		stop()
-		return
-	}
-	c.unreleased.Add(1)
-	c.unreleasedCount.Add(1)
-	context.AfterFunc(valid, func() {
-		stop()
-		c.unreleased.Done()
-	})
 }
