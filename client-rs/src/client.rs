@@ -146,7 +146,8 @@ impl Client {
             {
                 let is_default = inner.config.endpoints == [LOCAL_NODE];
                 let advice = "; set LEASEHOLD_ENDPOINTS, or start a node with `leaseholdd dev`";
-                failure.message = why + if is_default { advice } else { "" };
+                failure = why;
+                failure.message += if is_default { advice } else { "" };
             }
             return Err(Error::from(failure).about("no endpoint could be used"));
         }

@@ -57,6 +57,18 @@ pub enum ErrorKind {
     Unknown,
 }
 
+/// Why a node that runs could not be used. The command line chooses its advice by it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hindrance {
+    /// TCP has connected, but the TLS hello got no answer.
+    LargePackets,
+    /// The node has no room for a connection.
+    FullNode,
+    /// The identity has as many connections as it may have.
+    ConnectionQuota,
+}
+
 impl Error {
     /// Creates an error, for example to test how a program handles it.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
@@ -130,6 +142,11 @@ impl Error {
         self.0.limit
     }
 
+    #[doc(hidden)]
+    pub const fn hindrance(&self) -> Option<Hindrance> {
+        self.0.hindrance
+    }
+
     /// Replaces its text.
     pub(crate) fn with_message(mut self, message: impl AsRef<str>) -> Self {
         self.0.message = printable(message.as_ref()).into_owned();
@@ -179,6 +196,7 @@ pub(crate) struct Failure {
     pub(crate) token: Token,
     pub(crate) retry_after: Option<Duration>,
     pub(crate) limit: Option<u32>,
+    pub(crate) hindrance: Option<Hindrance>,
 }
 
 impl Failure {
@@ -190,7 +208,7 @@ impl Failure {
     /// A failure with a text of its own, which may quote keys and labels, and may end up in a log.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let message = printable(&message.into()).into_owned();
-        Self { code, message, token: Token(0), retry_after: None, limit: None }
+        Self { code, message, token: Token(0), retry_after: None, limit: None, hindrance: None }
     }
 
     /// The loss of a connection, or a node that does not answer.

@@ -13,7 +13,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{LeaseId, NodeId, Number, ShardId};
 use crate::packed::{Each, Packed, Second};
-pub use crate::texts::{OF_THE_POLICY, UNCHANGED};
+
+/// Begins a line of `Applied::changes` that names something which stays as it is.
+pub const UNCHANGED: &str = "= ";
 
 /// A request about who may use the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

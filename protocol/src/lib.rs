@@ -42,5 +42,4 @@ mod scratch;
 pub mod shard;
 #[doc(hidden)]
 pub mod sorted;
-pub mod texts;
 pub mod watch;

@@ -581,6 +581,14 @@ pub struct ErrorReply {
 }
 
 impl ErrorReply {
+    /// The `retry_after_ms` of a quota on a rate, and of no other quota: the time between two refills.
+    pub const REFILL_MS: u32 = 500;
+
+    /// Whether the client sends too many requests, as opposed to holding too much.
+    pub fn is_rate_limit(&self) -> bool {
+        self.code == ErrorCode::QUOTA_REACHED && self.retry_after_ms == Self::REFILL_MS
+    }
+
     /// Creates an error without a leader and a time to wait. A message over `MESSAGE_LEN_MAX` is
     /// cut.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {

@@ -75,11 +75,19 @@ pub struct Failure {
     pub exit: Exit,
     /// The message.
     pub why: String,
+    /// Whether the command may succeed on the policy's next edition.
+    is_overtaken: bool,
+}
+
+impl Failure {
+    const fn not_applied(why: String) -> Self {
+        Self { exit: Exit::NotApplied, why, is_overtaken: false }
+    }
 }
 
 impl From<String> for Failure {
     fn from(why: String) -> Self {
-        Self { exit: Exit::Usage, why }
+        Self { exit: Exit::Usage, why, is_overtaken: false }
     }
 }
 

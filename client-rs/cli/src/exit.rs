@@ -19,9 +19,7 @@ use std::fmt;
 use std::io;
 
 use leasehold::Error;
-use leasehold::error::{ErrorClass, ErrorCode};
-use leasehold_dial::LARGE_PACKETS_HINT;
-use leasehold_protocol::texts::OF_THE_POLICY;
+use leasehold::error::{ErrorClass, ErrorCode, Hindrance};
 use serde_json::{Value, json};
 
 /// Of `status`: the cluster works, but not all of its nodes do.
@@ -65,17 +63,16 @@ Exit codes:
 
 Times need a unit: 500ms, 15s, 2m, 1h, 1d, 1.5s, 1m30s.";
 
-/// Returns what to do next about an error with this name and message, if one thing helps in most cases.
-pub(super) fn next_step(error: &str, message: &str) -> Option<&'static str> {
-    let is_caused_by = |refusal: ErrorCode| message.contains(&refusal.to_string());
-    Some(match ErrorCode::from_name(error)? {
-        ErrorCode::UNREACHABLE if message.contains(LARGE_PACKETS_HINT) => {
+/// Returns what to do next about an error, if one thing helps in most cases.
+fn next_step(code: ErrorCode, hindrance: Option<Hindrance>) -> Option<&'static str> {
+    Some(match code {
+        ErrorCode::UNREACHABLE if hindrance == Some(Hindrance::LargePackets) => {
             "The port is open. See \"A TLS handshake gets no answer\" in docs/operate/troubleshoot.md."
         }
-        ErrorCode::UNREACHABLE if is_caused_by(ErrorCode::TOO_MANY_CONNECTIONS) => {
+        ErrorCode::UNREACHABLE if hindrance == Some(Hindrance::FullNode) => {
             "The node is full. See \"When a node runs out of connections\" in docs/operate/neighbours.md."
         }
-        ErrorCode::UNREACHABLE if is_caused_by(ErrorCode::QUOTA_REACHED) => {
+        ErrorCode::UNREACHABLE if hindrance == Some(Hindrance::ConnectionQuota) => {
             "Close other clients of this identity, or raise its quota `connections`: docs/operate/access.md."
         }
         ErrorCode::UNREACHABLE => {
@@ -128,7 +125,7 @@ impl CliError {
     /// See `next_step`.
     pub(super) fn next_step(&self) -> Option<&'static str> {
         match self {
-            Self::Failed(error) => next_step(error.code().name(), error.message()),
+            Self::Failed(error) => next_step(error.code(), error.hindrance()),
             _ => None,
         }
     }
@@ -154,9 +151,6 @@ pub(super) fn error_json(error: &Error) -> Value {
     let mut object = plain_json(code.name(), code.class().name(), error.message());
     if let Some(holder) = error.holder() {
         object["holder_token"] = holder.0.into();
-    }
-    if code == ErrorCode::IDENTITY_REFUSED && error.message().contains(OF_THE_POLICY) {
-        object["has_policy"] = true.into();
     }
     if let Some(left) = error.retry_after() {
         object["rest_ms"] = (left.as_millis() as u64).into();
@@ -211,8 +205,6 @@ impl From<Error> for CliError {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_protocol::conn::CloseReason;
-    use leasehold_protocol::reply::ErrorReply;
 
     use super::*;
 
@@ -243,9 +235,8 @@ mod tests {
 
     #[test]
     fn a_node_that_refuses_the_connection_gets_no_advice_about_ports() {
-        for code in [ErrorCode::TOO_MANY_CONNECTIONS, ErrorCode::QUOTA_REACHED] {
-            let refusal = CloseReason::RefusedByPeer(ErrorReply::new(code, code.text()));
-            let step = next_step("unreachable", &format!("a:1: {refusal}")).expect("a step");
+        for hindrance in [Hindrance::FullNode, Hindrance::ConnectionQuota] {
+            let step = next_step(ErrorCode::UNREACHABLE, Some(hindrance)).expect("a step");
             assert!(step.contains("connections") && !step.contains("ports"), "{step}");
         }
     }

@@ -111,13 +111,7 @@ impl Pool {
             [] => self.config.clone(),
             _ => self.config.clone().access_token(token).map_err(|why| unknown(why.message()))?,
         };
-        let mut connected = Client::with_config(config.clone()).await;
-        if let Err(refusal) = &connected
-            && refusal.code() == ErrorCode::QUOTA_REACHED
-            && self.give_way(refusal).await
-        {
-            connected = Client::with_config(config).await;
-        }
+        let connected = Client::with_config(config).await;
         let client = connected.map_err(|error| match error.code() {
             ErrorCode::IDENTITY_REFUSED if !token.is_empty() => {
                 unknown(&format!("the cluster refuses this access token ({})", error.message()))
@@ -130,26 +124,6 @@ impl Pool {
             return Err(unconnected(&Error::new(ErrorCode::INVALID_CONFIG, text)));
         }
         Ok(client)
-    }
-
-    /// Closes the idle clients of the identity whose quota of connections a refusal names, such as
-    /// the client of a replaced token. Returns whether there were any.
-    async fn give_way(&self, refusal: &Error) -> bool {
-        let mut identities = JoinSet::new();
-        for (_, (caller, _)) in &*self.callers() {
-            let (client, caller) = (caller.client.clone(), Arc::downgrade(caller));
-            identities.spawn(async move { (caller, client.who_am_i().await) });
-        }
-        let mut has_closed = false;
-        for (caller, identity) in identities.join_all().await {
-            let Ok(identity) = identity else { continue };
-            let named = format!(" {} has as many connections", identity.name);
-            if format!(" {}", refusal.message()).contains(&named) {
-                let is_same = |it: &Caller| std::ptr::eq(it, caller.as_ptr());
-                has_closed |= drop_idle(&mut self.callers(), Duration::ZERO, is_same);
-            }
-        }
-        has_closed
     }
 
     /// Adds a caller, if need be in place of an idle one. Callers that may renew a lock go last.

@@ -209,13 +209,16 @@ pub(super) async fn prefetch<T>(engine: &Engine) -> T {
 }
 
 /// Says for each endpoint why the client is not connected to it; `None` if a node is connected.
-pub(crate) fn why_unconnected(engine: &Engine, endpoints: &[String]) -> Option<String> {
+pub(crate) fn why_unconnected(engine: &Engine, endpoints: &[String]) -> Option<Failure> {
     let inner = engine.lock();
+    let transport = inner.core.transport();
     let why = |addr: &String| {
         let of_name = || Some(format!("{addr}: {}", Name::of(addr)?.error()?));
-        let known = inner.core.transport().last_failure(addr).map(str::to_owned).or_else(of_name);
+        let known = transport.last_failure(addr).map(|why| why.message.clone()).or_else(of_name);
         known.unwrap_or_else(|| format!("{addr}: no answer"))
     };
-    (!inner.core.transport().is_connected())
-        .then(|| endpoints.iter().map(why).collect::<Vec<_>>().join("; "))
+    (!transport.is_connected()).then(|| Failure {
+        hindrance: endpoints.iter().find_map(|addr| transport.last_failure(addr)?.hindrance),
+        ..Failure::unreachable(endpoints.iter().map(why).collect::<Vec<_>>().join("; "))
+    })
 }

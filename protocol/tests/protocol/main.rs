@@ -8,7 +8,6 @@ mod hostile;
 mod hostile_peers;
 mod news;
 mod operator;
-mod texts;
 
 use leasehold_testkit::hostile::Counting;
 

@@ -169,7 +169,7 @@ impl Revoker {
 
     async fn judge(self: Rc<Self>, node: u64, mut answer: impl MpscReceiver<Reply>) {
         match answer.recv().await {
-            Some(Reply::Error(error)) if error.message.contains("access policy") => {
+            Some(Reply::Error(error)) if error.code == ErrorCode::NOT_READY => {
                 self.cluster.coverage.count(Seen::LaggingNodeFenced);
             }
             Some(reply) if code_of(&reply).is_none() => {

@@ -7,7 +7,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::KEY_LEN_MAX;
 use leasehold_protocol::reply::ErrorReply;
 use leasehold_protocol::request::Request;
-use leasehold_protocol::texts::{ON_ONE_CONNECTION, REQUESTS_PER_SECOND};
 
 use super::grants::{Identity, Right};
 use super::quota::REFILL_MS;
@@ -153,8 +152,8 @@ impl Principal {
             _ => (self.identity.allowance.take(1), Some(rate)),
         };
         let text = || match limit {
-            None => format!("renews or releases more {ON_ONE_CONNECTION} than a client ever needs"),
-            Some(rate) => format!("may send {rate} {REQUESTS_PER_SECOND} to this node"),
+            None => "renews or releases more on one connection than a client ever needs".to_owned(),
+            Some(rate) => format!("may send {rate} requests per second to this node"),
         };
         (!has_room).then(text)
     }

@@ -30,7 +30,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use leasehold_input::secret;
-use leasehold_protocol::access::OF_THE_POLICY;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
@@ -417,7 +416,7 @@ impl Source {
                     "{credential} is not in this node's permissions file, as it last read it"
                 )),
                 (None, edition) => {
-                    Err(format!("{credential} is not in edition {edition}{OF_THE_POLICY}"))
+                    Err(format!("{credential} is not in edition {edition} of the access policy"))
                 }
             }
         };

@@ -17,7 +17,7 @@ use super::{Principal, Remote, audit};
 use crate::admin::ByTenant;
 
 /// How often allowances are refilled, in milliseconds.
-pub(super) const REFILL_MS: u32 = 500;
+pub(super) const REFILL_MS: u32 = ErrorReply::REFILL_MS;
 
 /// The seats that each identity has taken: with its connections, on all cores of this node, or with
 /// what it has in one shard.

@@ -271,6 +271,7 @@ fn a_quota_holds_back_requests_but_no_renewal_and_no_release() {
     assert_eq!(sent(5).count(), 3);
     let error = hasty.permit(&local(), &mut get("k")).expect_err("none is left");
     assert_eq!((error.code, error.retry_after_ms), (ErrorCode::QUOTA_REACHED, 500));
+    assert!(error.is_rate_limit());
     let [free @ .., claim, _, _, _, _] = &open_to_all()[..] else { panic!("all of them") };
     for request in free {
         assert!(may(&hasty, request), "{request:?}");

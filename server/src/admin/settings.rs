@@ -2,8 +2,15 @@
 //!
 //! Only peers that have proved the cluster secret get a `Setting::digest`. The texts reach every client.
 
-pub use leasehold_protocol::texts::{PERMISSIONS_IGNORED, RISK, SLOW_FAILOVER};
 use rkyv::{Archive, Deserialize, Serialize};
+
+/// The name of a setting with which a node tells its peers of a risk.
+pub const RISK: &str = "risk";
+/// The same for the warning that short TTLs would not outlast a failover.
+pub const SLOW_FAILOVER: &str = "slow-failover";
+/// Describes a permissions file that is newer than the policy's edition, and differs from it. Whoever wrote
+/// the file may believe that it counts.
+pub const PERMISSIONS_IGNORED: &str = "the access policy overrides the changed permissions file";
 
 /// What a node runs with.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]

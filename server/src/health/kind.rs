@@ -5,8 +5,6 @@
 use leasehold_protocol::health::Problem;
 use leasehold_protocol::ids::NodeId;
 
-use crate::admin::PERMISSIONS_IGNORED;
-
 macro_rules! kinds {
     ($($kind:ident = $name:expr, $remedy:expr;)*) => {
         /// See the module. Differences between nodes have names of their own (`agreement`).
@@ -36,7 +34,7 @@ kinds! {
     RefusedNode = "refused_node", EXAMINE_NODE;
     LostMajority = "lost_majority", "empty no node before you have read docs/operate/restore.md";
     Quarantine = Problem::QUARANTINE, "take the step that it names, if any; `leasehold status` shows how long the wait lasts";
-    RecoveryRisk = "recovery_risk", "correct the setting that the warning names; if a write has failed, make the keep-dir writable";
+    RecoveryRisk = "recovery_risk", "take the step or correct the setting that the warning names; if a write has failed, make the keep-dir writable";
     SlowFailover = "slow_failover", "raise the TTLs, or see docs/operate/tune.md#fast-failover";
     IncompleteReload = "incomplete_reload", "read that node's log, and reload or restart it";
     Unconfirmed = Problem::UNCONFIRMED, "ask again in a few seconds";
@@ -57,11 +55,6 @@ impl Kind {
 
 /// Returns what to do about a problem, which a node of another release may have reported.
 pub fn remedy(problem: &Problem) -> &'static str {
-    // The node has read that file already, so no reload helps.
-    if problem.text.contains(PERMISSIONS_IGNORED) {
-        return "run `leaseholdd tenant apply` with the newest directory of `init`, or `leasehold policy apply`; \
-                until then, its other changes do not count";
-    }
     if problem.is_difference() {
         return "give all nodes the same files, and reload or restart them";
     }
@@ -74,12 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_risk_and_an_overridden_file_have_remedies_that_fit() {
+    fn a_remedy_follows_the_kind() {
         let risk = Kind::RecoveryRisk.warning(&[], "has other peers than the members".to_owned());
         assert_eq!(risk.kind, "recovery_risk");
         assert!(remedy(&risk).contains("correct the setting"));
-        let ignored = Kind::IncompleteReload.warning(&[], format!("node 1: {PERMISSIONS_IGNORED}"));
-        assert!(remedy(&ignored).contains("tenant apply"));
         let of_later_release = Problem { kind: "new".to_owned(), ..risk };
         assert!(remedy(&of_later_release).contains("sick-nodes.md"));
     }

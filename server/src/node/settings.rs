@@ -78,7 +78,8 @@ pub(crate) fn ignores_permissions(config: &Config, access: &Access, enforcer: &E
 /// Returns the warning of a node whose permissions file is overridden.
 pub(super) fn overridden_file() -> Setting {
     let shown = format!(
-        "may have an outdated policy: {PERMISSIONS_IGNORED}, until you run `leaseholdd tenant apply`"
+        "may have an outdated policy: {PERMISSIONS_IGNORED}, until you run `leaseholdd tenant apply` \
+         or `leasehold policy apply`"
     );
     Setting { shown, ..dated(RISK, 0) }
 }

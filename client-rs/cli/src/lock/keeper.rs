@@ -294,7 +294,8 @@ pub(super) fn parse<T: DeserializeOwned>(line: std::io::Result<Option<String>>) 
 }
 
 fn failed(error: &CliError) -> Word {
-    Word::Failed { error: error.to_json(), exit: error.exit_code() }
+    let next_step = error.next_step().map(str::to_owned);
+    Word::Failed { error: error.to_json(), exit: error.exit_code(), next_step }
 }
 
 /// Sends a word, and lets it be written if the supervisor has room for it.
@@ -316,6 +317,6 @@ mod tests {
         let word = failed(&CliError::Failed(Error::from(ErrorCode::HELD)));
         let line = serde_json::to_string(&word).expect("plain");
         assert_eq!(serde_json::from_str::<Word>(&line).expect("the same"), word);
-        assert!(matches!(word, Word::Failed { exit: 120, error } if error["error"] == "held"));
+        assert!(matches!(word, Word::Failed { exit: 120, error, .. } if error["error"] == "held"));
     }
 }

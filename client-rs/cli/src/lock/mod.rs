@@ -276,7 +276,7 @@ enum Word {
     /// The lock was lost.
     Lost { cause: String },
     /// The lock was not acquired: the error as JSON, and the exit code.
-    Failed { error: Value, exit: u8 },
+    Failed { error: Value, exit: u8, next_step: Option<String> },
     /// Comes before `Failed` if the key is not just taken by this run of the job on another machine.
     NotDoneElsewhere,
     /// Another client requests the release of the lock.

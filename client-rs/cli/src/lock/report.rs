@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use super::super::exit::next_step;
 use super::super::hint;
 
 /// Writes `object` if `json` is set, and `text` otherwise.
@@ -11,10 +10,10 @@ pub(crate) fn note(json: bool, object: &Value, text: &str) {
 }
 
 /// Writes an error, given as JSON, and what to do about it.
-pub(super) fn note_failure(json: bool, error: &Value) {
+pub(super) fn note_failure(json: bool, error: &Value, next_step: Option<&str>) {
     let text = |field: &str| error[field].as_str().unwrap_or_default();
     note(json, error, &format!("{}: {}", text("error"), text("message")));
-    if let (false, Some(step)) = (json, next_step(text("error"), text("message"))) {
+    if let (false, Some(step)) = (json, next_step) {
         hint(step);
     }
 }

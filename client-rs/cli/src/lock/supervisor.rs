@@ -199,12 +199,12 @@ pub(super) async fn run(
     }
     match word {
         Some(Word::Held) => {}
-        Some(Word::Failed { error, exit }) => {
+        Some(Word::Failed { error, exit, next_step }) => {
             let exit = if exit == crate::exit::NOT_ACQUIRED { conflict_exit_code } else { exit };
             // Cron mails every line, and the caller has declared this outcome a success.
             let is_silent = exit == 0 && is_quiet && !json;
             if !is_silent {
-                note_failure(json, &error);
+                note_failure(json, &error, next_step.as_deref());
             }
             keeper.dismiss(GOODBYE_WAITING).await;
             return Ok(ExitCode::from(exit));

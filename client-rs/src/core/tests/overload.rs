@@ -166,20 +166,20 @@ fn an_outage_is_the_error_of_the_whole_backlog() {
 
 #[test]
 fn a_refusal_for_load_slows_the_whole_queue() {
-    let rate = "batch may send 100 requests per second to this node";
-    for (code, text) in [(ErrorCode::BUSY, "overloaded"), (ErrorCode::QUOTA_REACHED, rate)] {
+    for code in [ErrorCode::BUSY, ErrorCode::QUOTA_REACHED] {
+        let retry_after_ms = ErrorReply::REFILL_MS;
         let mut rig = Rig::new();
         flood(&mut rig, 1, 4_000, Wait::Unlimited);
         let refusal = |_: &Sent| {
-            Reply::Error(ErrorReply { retry_after_ms: 100, ..ErrorReply::new(code, text) })
+            Reply::Error(ErrorReply { retry_after_ms, ..ErrorReply::new(code, "in any words") })
         };
         assert_eq!(serve(&mut rig, usize::MAX, refusal).len(), FIRST_WINDOW);
-        for _ in 0..10 {
+        for _ in 0..2 {
             assert_eq!(rig.sent.len(), 0, "{code}");
-            rig.advance(ms(100));
+            rig.advance(ms(retry_after_ms.into()));
             assert_eq!(serve(&mut rig, usize::MAX, refusal).len(), 8, "{code}");
         }
-        rig.advance(ms(100));
+        rig.advance(ms(retry_after_ms.into()));
         for _ in 0..10 {
             serve(&mut rig, usize::MAX, outcome(HELD));
         }
@@ -189,10 +189,10 @@ fn a_refusal_for_load_slows_the_whole_queue() {
 
 #[test]
 fn a_refusal_ends_the_acquires_whose_limit_has_passed_in_the_queue() {
-    for (code, text) in [
-        (ErrorCode::QUOTA_REACHED, "batch may send 100 requests per second to this node"),
-        (ErrorCode::QUOTA_REACHED, "batch has as many locks as it may"),
-        (ErrorCode::BUSY, "The shard has no room"),
+    for (code, retry_after_ms, text) in [
+        (ErrorCode::QUOTA_REACHED, 500, "batch may send 100 requests per second to this node"),
+        (ErrorCode::QUOTA_REACHED, 1_000, "batch has as many locks as it may"),
+        (ErrorCode::BUSY, 500, "The shard has no room"),
     ] {
         let mut rig = Rig::new();
         flood(&mut rig, 1, FIRST_WINDOW, Wait::Unlimited);
@@ -201,7 +201,7 @@ fn a_refusal_ends_the_acquires_whose_limit_has_passed_in_the_queue() {
         rig.advance(ms(20));
         rig.sent = ahead;
         let refusal = |_: &Sent| {
-            Reply::Error(ErrorReply { retry_after_ms: 500, ..ErrorReply::new(code, text) })
+            Reply::Error(ErrorReply { retry_after_ms, ..ErrorReply::new(code, text) })
         };
         for _ in 0..2 {
             serve(&mut rig, usize::MAX, refusal);

@@ -19,7 +19,7 @@ use super::route::Choice;
 use super::{ConnId, Event, Output, Task, Timer, Transport, retry};
 use crate::clock::BootTime;
 use crate::credentials::Credentials;
-use crate::error::Failure;
+use crate::error::{Failure, Hindrance};
 
 /// A handshake that the driver has made itself, to choose among the addresses of a name.
 pub(crate) struct Greeting {
@@ -97,8 +97,8 @@ impl<T> Transport<T> {
     }
 
     /// Why the last connection to this address ended, in a text that names the address.
-    pub(crate) fn last_failure(&self, addr: &str) -> Option<&str> {
-        Some(&self.detector.why_down(self.nodes.find(addr)?)?.message)
+    pub(crate) fn last_failure(&self, addr: &str) -> Option<&Failure> {
+        self.detector.why_down(self.nodes.find(addr)?)
     }
 
     /// Handles the failure or the end of the byte stream.
@@ -239,11 +239,7 @@ impl<T> Transport<T> {
     fn lose_conn(&mut self, conn: ConnId, why: &Failure) {
         self.timers.cancel(Timer::Conn(conn));
         let Some(mut link) = self.conns.remove(conn) else { return };
-        let is_hello_unanswered =
-            link.stream == StreamState::Encrypting && why.code == ErrorCode::UNREACHABLE;
-        let with_hint = is_hello_unanswered
-            .then(|| Failure::unreachable(format!("{}; {LARGE_PACKETS_HINT}", why.message)));
-        let why = with_hint.as_ref().unwrap_or(why);
+        let why = &with_hindrance(why, link.stream);
         self.signal(|detector, context| detector.disconnected(context, &link, why));
         link.parked.extend(link.open_exchanges());
         for id in link.parked {
@@ -362,6 +358,21 @@ impl<T> Transport<T> {
         }
         self.node_connected();
     }
+}
+
+/// Adds what kept a connection in this state from a node that runs.
+fn with_hindrance(why: &Failure, stream: StreamState) -> Failure {
+    let mut why = why.clone();
+    why.hindrance = match why.code {
+        ErrorCode::UNREACHABLE if stream == StreamState::Encrypting => {
+            why.message = format!("{}; {LARGE_PACKETS_HINT}", why.message);
+            Some(Hindrance::LargePackets)
+        }
+        ErrorCode::TOO_MANY_CONNECTIONS => Some(Hindrance::FullNode),
+        ErrorCode::QUOTA_REACHED => Some(Hindrance::ConnectionQuota),
+        _ => None,
+    };
+    why
 }
 
 /// Returns the code for the end of a connection.

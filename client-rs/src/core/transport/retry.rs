@@ -9,7 +9,6 @@ use std::time::Duration;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::texts::{ON_ONE_CONNECTION, REQUESTS_PER_SECOND};
 
 use super::{Class, Refusal};
 use crate::core::rng::{Backoff, Rng};
@@ -64,13 +63,9 @@ pub(super) enum Scope {
 impl Scope {
     pub(super) fn of(refusal: &Refusal) -> Self {
         let Reply::Error(error) = &refusal.reply else { return Self::Request };
-        // All quotas have one code, so only the text tells a rate from a number of locks or sessions.
-        let is_rate = || {
-            [REQUESTS_PER_SECOND, ON_ONE_CONNECTION].iter().any(|text| error.message.contains(text))
-        };
         match error.code {
             ErrorCode::BUSY | ErrorCode::TOO_MANY_IN_FLIGHT => Self::Load,
-            ErrorCode::QUOTA_REACHED if is_rate() => Self::Load,
+            _ if error.is_rate_limit() => Self::Load,
             code if keeps_out(code) => Self::Request,
             _ => Self::Outage,
         }

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use std::{env, fs};
 
 use clap::Args;
+use leasehold_protocol::error::ErrorCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -99,8 +100,22 @@ pub(super) struct CallError {
     pub(super) why: String,
     /// Whether the cluster may have made the change all the same.
     pub(super) is_unknown: bool,
-    /// Whether the cluster's policy has refused the caller.
-    pub(super) has_policy: bool,
+    /// The name of the error's code.
+    error: String,
+    /// Whether another operator's change of the policy came first.
+    #[serde(skip)]
+    is_overtaken: bool,
+}
+
+impl CallError {
+    pub(super) fn overtaken() -> Self {
+        Self { is_overtaken: true, .."the policy has changed meanwhile".to_owned().into() }
+    }
+
+    /// Whether a cluster runs, and does not know the caller. It may have a policy.
+    pub(super) fn is_identity_refused(&self) -> bool {
+        self.error == ErrorCode::IDENTITY_REFUSED.name()
+    }
 }
 
 impl From<String> for CallError {
@@ -110,9 +125,9 @@ impl From<String> for CallError {
 }
 
 impl From<CallError> for Failure {
-    fn from(CallError { why, is_unknown, .. }: CallError) -> Self {
+    fn from(CallError { why, is_unknown, is_overtaken, .. }: CallError) -> Self {
         let outcome = if is_unknown { "the outcome is unknown" } else { "nothing was changed" };
-        Self { exit: Exit::NotApplied, why: format!("{why}\n{outcome}") }
+        Self { exit: Exit::NotApplied, why: format!("{why}\n{outcome}"), is_overtaken }
     }
 }
 

@@ -20,8 +20,6 @@ use crate::cli::Failure;
 use crate::cli::cert::{Certificate, Ledger, Revoked};
 use crate::exit::Exit;
 
-/// The failure of a command whose edition another operator has replaced meanwhile.
-const OVERTAKEN: &str = "the policy has changed meanwhile";
 /// Names the policy in messages, where others name a file.
 pub(super) const POLICY: &str = "the cluster's policy";
 
@@ -78,7 +76,7 @@ pub(super) struct Draft {
 pub(super) fn retrying(command: impl Fn() -> Result<String, Failure>) -> Result<String, Failure> {
     loop {
         match command() {
-            Err(failure) if failure.why.starts_with(OVERTAKEN) => {}
+            Err(failure) if failure.is_overtaken => {}
             result => return result,
         }
     }
@@ -116,7 +114,7 @@ impl Applying {
         let must_apply = self.apply || is_carried;
         let mut policy = match self.call.fetch(dir) {
             Ok(policy) => policy,
-            Err(error) if must_apply || error.has_policy => return Err(with_no_apply(error).into()),
+            Err(error) if must_apply || error.is_identity_refused() => return Err(with_no_apply(error).into()),
             Err(CallError { why, .. }) => {
                 dir.warning = Some(format!(
                     "only the files were changed; if the cluster has an access policy, it ignores \
@@ -229,7 +227,7 @@ impl Draft {
         let applied = self.call.apply(dir, *edition, (permissions, crl.as_deref()), &[]);
         let is_overtaken = || self.call.fetch(dir).is_ok_and(|now| now.edition != *edition);
         let applied = applied.map_err(|error| {
-            if !error.is_unknown && is_overtaken() { OVERTAKEN.to_owned().into() } else { error }
+            if !error.is_unknown && is_overtaken() { CallError::overtaken() } else { error }
         })?;
         policy::set_basis(dir, &self.policy, applied.edition);
         Ok(applied)
@@ -268,7 +266,7 @@ impl Draft {
             let why = format!(
                 "{report}node {id} still answers, with a certificate that is not in the ledger; run {revoke}"
             );
-            return Err(Failure { exit: Exit::NotApplied, why });
+            return Err(Failure::not_applied(why));
         }
         if let Some(name) = &self.shuts_out {
             // Only the node that took a wait knows its credential, and forgets that when it restarts.
@@ -278,7 +276,7 @@ impl Draft {
                     let again = format!("leasehold {}", args.join(" "));
                     let why =
                         format!("{report}{why}\n{name} may still wait for locks; run `{again}`");
-                    Failure { exit: Exit::NotApplied, why }
+                    Failure::not_applied(why)
                 })?;
             let _ =
                 writeln!(report, "{name}: leases ended: {leases}, holds: {holds}, waits: {waits}");

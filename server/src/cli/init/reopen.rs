@@ -133,7 +133,7 @@ pub(super) fn open(
         Err(why) => {
             let again = dir.command("reopen");
             let why = format!("{report}{why}if the cluster is closed, it stays so; run {again}");
-            Err(Failure { exit: Exit::NotApplied, why })
+            Err(Failure::not_applied(why))
         }
     }
 }
