@@ -39,7 +39,7 @@ pub struct LoadReply {
     /// The nodes that have not answered, and whose clients are missing.
     #[rkyv(with = Packed)]
     pub unanswered: Vec<NodeId>,
-    /// The nodes before 0.10.0, whose clients are missing too.
+    /// Always empty. It keeps the layout.
     #[rkyv(with = Packed)]
     pub too_old: Vec<NodeId>,
 }

@@ -3,15 +3,16 @@
 # kubernetes.yaml with it. Needs helm.
 set -euo pipefail
 cd "$(dirname "$0")"
-on=gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true,members=5,firstStartUntil=9999999999
+on=gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true,members=5
 others=maintenance=true,onePodPerMachine=false,updateStrategy=RollingUpdate,seccompProfile=a.json,nodeSelector.a=b
-for values in opsPod=true storage.kind=emptyDir storage.kind=memory "$on" "$others"; do helm lint --strict --quiet chart --set "$values"; done
+for values in opsPod=true storage.configured=true,storage.kind={emptyDir,memory} "$on" "$others"; do helm lint --strict --quiet chart --set "$values"; done
 
 kinds=$(helm template chart --set "$on" | sed -n 's/^kind: //p' | sort | uniq -c | xargs)
 expected='2 Deployment 1 NetworkPolicy 1 PodDisruptionBudget 1 PodMonitor 1 PrometheusRule 7 Service 1 StatefulSet'
 [ "$kinds" = "$expected" ] || { echo "the chart renders $kinds" >&2; exit 1; }
 if helm template chart --set member=5 >/dev/null 2>&1; then echo 'the schema accepts a misspelt value' >&2; exit 1; fi
-if helm template chart --set storage.kind=memory,updateStrategy=RollingUpdate >/dev/null 2>&1; then
+if helm template chart --set storage.kind=memory >/dev/null 2>&1; then echo 'the chart accepts storage that init has not configured' >&2; exit 1; fi
+if helm template chart --set storage.kind=memory,storage.configured=true,updateStrategy=RollingUpdate >/dev/null 2>&1; then
     echo 'the chart accepts a rolling update of pods that lose their data' >&2
     exit 1
 fi

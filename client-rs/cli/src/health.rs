@@ -367,7 +367,7 @@ impl Verdict {
     }
 }
 
-/// The nodes know of links and disks, but only their `states` are current, and cover older nodes.
+/// The nodes know of links and disks, but only their `states` are current.
 fn may_fail(reported: &Reported, states: &BTreeMap<NodeId, NodeState>) -> usize {
     let count = |state| states.values().filter(|other| **other == state).count();
     let voters = states.len() - count(NodeState::NotVoting);

@@ -186,7 +186,7 @@ func (c *Client) obtain(ctx context.Context, g *gateway, r request) (*Lock, erro
 	if r.lockDelay > 0 && grant.LockDelay == nil {
 		l.discard()
 		return nil, newError(nil, "unsupported_version",
-			"gateway %v ignores lock-delays: upgrade it to 0.4.0 or later", g.route)
+			"gateway %v ignores lock-delays: upgrade it", g.route)
 	}
 	limited, cancel := context.WithTimeout(ctx, r.ttl)
 	defer cancel()

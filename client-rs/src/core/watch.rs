@@ -8,8 +8,8 @@
 //! - Items of a shard ascend in revision; one revision is one item.
 //! - The queue is bounded: if the user does not take items, the feeds end at their nodes and resume
 //!   when there is room. Changes that the nodes no longer remember then are announced as a gap.
-//! - A step that repeatedly arrives only in part is announced as a gap too. Nodes before 0.3.0 cut
-//!   off every step above 4 MiB, and a slow link can cut off a smaller one.
+//! - A step that repeatedly arrives only in part is announced as a gap too. A slow link can cut
+//!   it off.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::size_of;

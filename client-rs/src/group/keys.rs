@@ -2,8 +2,8 @@
 //!
 //! | key below `NAME/{group}/` | held by |
 //! |---|---|
-//! | `0`, `1`, … | the owner of that partition, with the value `partitions=COUNT` (empty in 0.2.0) |
-//! | `worker-ID` | one worker, while it is a member; the value `failing=0,3,seen=TOKEN` names partitions whose work fails, and the newest worker that it has seen (from 0.9.0 on) |
+//! | `0`, `1`, … | the owner of that partition, with the value `partitions=COUNT` |
+//! | `worker-ID` | one worker, while it is a member; the value `failing=0,3,seen=TOKEN` names partitions whose work fails, and the newest worker that it has seen |
 //! | `size` | every member, and every worker that is still leaving: a semaphore with as many permits as there are partitions |
 //!
 //! The tag puts all of them into one shard. So every worker sees their changes in the same order, and
@@ -19,7 +19,6 @@ const SIZE: &str = "size";
 const WORKER: &str = "worker-";
 const COUNT: &str = "partitions=";
 const FAILING: &str = "failing=";
-/// Earlier releases skip an item of the list that is no number.
 const SEEN: &str = "seen=";
 
 /// Returns the value of a worker's key. It fits into a value even if all 1,024 partitions fail.
@@ -28,7 +27,7 @@ pub(super) fn worker_value(failing: &[u32], seen: Token) -> String {
     format!("{FAILING}{},{SEEN}{}", numbers.join(","), seen.0)
 }
 
-/// Reads the token in the result of `worker_value`; `None` for a worker of an earlier release.
+/// Reads the token in the result of `worker_value`.
 pub(super) fn seen_of(value: &[u8]) -> Option<Token> {
     str::from_utf8(value).ok()?.rsplit_once(SEEN)?.1.parse().ok().map(Token)
 }

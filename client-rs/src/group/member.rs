@@ -6,8 +6,8 @@
 //!   cluster refuses other counts.
 //! - Work starts only if the permit under which the partition was claimed is still valid.
 //! - A hold outlasts a permit that is forced free, and a lock-delay outlasts the lease. So a worker
-//!   claims nothing while its view shows either from what may be another count. The permit has no
-//!   lock-delay of its own, because 0.2.0 fails to join when one keeps it out.
+//!   claims nothing while its view shows either from what may be another count. So the permit
+//!   needs no lock-delay of its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

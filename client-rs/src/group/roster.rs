@@ -30,13 +30,12 @@ pub(super) struct Roster {
 
 impl Roster {
     pub(super) fn of(view: &View) -> Self {
-        // Whoever has a partition has counted before, or runs a release that does not wait.
+        // Whoever has a partition has counted before.
         let owners: BTreeSet<LeaseId> =
             view.lines.iter().flat_map(|line| line.holder.into_iter().chain(line.heir())).collect();
         let mut roster = Self::default();
         let mut counted: Vec<(Token, LeaseId)> = Vec::new();
         for (&token, &lease) in &view.workers {
-            // A worker of an earlier release never answers.
             let is_silent = |witness| view.seen.get(witness).is_some_and(|seen| *seen < token);
             let witnesses = counted.iter().rev().take(WITNESSES);
             let mut silent = witnesses.clone().filter(|(witness, _)| is_silent(witness)).peekable();

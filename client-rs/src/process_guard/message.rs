@@ -24,7 +24,7 @@ pub(super) const LEN_MAX: usize = 64 * 1024;
 
 /// How to reach a cluster as a certain client: the cluster's name or id, its endpoints, the paths of
 /// CA, certificate and key, and the access token. What is not used is empty. Without a certificate, the
-/// place of the key may have the token's file, which guards before 0.4.0 ignore.
+/// place of the key may have the token's file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Destination([Vec<u8>; 6]);
 

@@ -4,9 +4,6 @@
 # cluster gets three pods, and the upgrade of a larger one fails.
 members:
 
-# Deprecated, and ignored. Run `leasehold end-quarantine` after the first installation.
-firstStartUntil: 0
-
 # By default, `leasehold` with the chart's version as its tag.
 image: ""
 imagePullSecrets: []
@@ -15,8 +12,7 @@ storage:
   # Where the log is: `volume`, `emptyDir` or `memory` (docs/operate/storage.md). With the last two, a pod
   # that comes back empty replaces itself, and its volume keeps only a few small files.
   kind: volume
-  # `init --storage` sets this and `kind`. Deprecated if false: the chart then overrides `data-dir`, which
-  # `doctor`, `found` and `restore` cannot see.
+  # `init --storage` sets this and `kind`. It says that config.toml has the settings for the kind.
   configured: false
   size: 5Gi
   # Empty for the default class. For the kind `volume`, choose fast disks: every grant waits for a sync.

@@ -132,7 +132,14 @@ class RealKubernetes(WithPodman):
 
     def test_pods_that_lose_their_data(self):
         self.create_namespace()
-        install = manual(PAGE, "Install").replace("--set ", "--set storage.kind=emptyDir,")
+        # The changelog's step for a chart that used to pass these settings.
+        configure = (
+            "sed -i -e '/^data-dir/d' -e '1i rejoin = true' -e '1i keep-dir = \"/var/lib/leasehold\"' "
+            "-e '1i data-dir = \"/var/lib/leasehold/data\"' leasehold/nodes/all/config.toml\n"
+            "echo 'storage: { kind: emptyDir, configured: true }' > leasehold/kubernetes/storage.yaml\n"
+            "leaseholdd kubernetes --dir leasehold\n"
+        )
+        install = manual(PAGE, "Install").replace("\nkubectl ", f"\n{configure}kubectl ", 1)
         self.assertIn("I hold the lock", self.shell(install))
         self.start_holder(manual(PAGE, "Connect an application"))
         for generation in range(1, 4):
@@ -189,7 +196,7 @@ class RealKubernetes(WithPodman):
         self.assertIn("`members` is not set", self.upgrade(f"--set image={IMAGE}", code=1))
         keeping = "--reset-then-reuse-values"
         self.assertIn("still a member", self.upgrade(f"{keeping} --set members=3", code=1))
-        self.assertIn("cannot change", self.upgrade(f"{keeping} --set storage.kind=memory", code=1))
+        self.assertIn("cannot change", self.upgrade(f"{keeping} --set storage.kind=memory,storage.configured=true", code=1))
         self.helm("rollback leasehold")
         until("it is missed", lambda: "unreachable: node 4" in self.ops("status", code=None))
         # `LeaseholdMemberMissing` counts these series.

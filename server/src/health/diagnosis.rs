@@ -101,7 +101,7 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// A node of an earlier release has no report, but answers probes.
+    /// A node may answer probes although its report is missing.
     fn is_alive(&self, node: NodeId) -> bool {
         let has_heard = |report: &NodeHealth| {
             let link = report.links.iter().find(|link| link.peer == node);

@@ -118,7 +118,7 @@ impl Link {
             self.suspect_rounds.saturating_sub(1)
         };
         let loss_permille = lost.saturating_mul(1000) / sent.max(lost).max(PACKETS_MIN);
-        // As silence, a failed connection also counts on nodes of earlier releases.
+        // A failed connection counts as silence.
         let unconnected = match self.connecting {
             Connecting::WorkedAt(_) => Duration::ZERO,
             Connecting::Untried => OVERDUE,

@@ -88,7 +88,7 @@ impl<'a> Reports<'a> {
     fn commit_time(self, leader: &NodeHealth, voters: &BTreeSet<NodeId>) -> Option<Duration> {
         let own_sync = from_micros(leader.sync_us.latest);
         let stored = |voter: &NodeId| {
-            // A node of an earlier release reports no syncs.
+            // Without its report, a node is taken to sync as fast as the leader.
             let sync = self.node(*voter).map_or(own_sync, |it| from_micros(it.sync_us.latest));
             if *voter == leader.node {
                 return Some(sync);

@@ -19,7 +19,6 @@ impl<E: Env> Group<E> {
         &self,
         request: TransferRequest,
     ) -> Result<TransferAnswer, ErrorCode> {
-        // Leaders before 0.5.0 tell every voter.
         if request.to == self.spec.node && !self.is_ready_to_succeed(&request).await {
             let actual = self.log.last().as_ref().map(convert::position);
             return Ok(TransferAnswer::NotFlushed { expected: request.last, actual });

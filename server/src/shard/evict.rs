@@ -135,7 +135,7 @@ impl<E: Env> Shard<E> {
         let (to, answer) = OneReply::pair();
         self.access_request(AccessRequest { timeout_ms: 0, action }, to, Origin::Client);
         match answer.await {
-            // A leader before 0.4.0 does not know the request.
+            // Asking again would change nothing.
             Ok(Reply::Error(error)) => error.code.class() == ErrorClass::NotApplied,
             answer => answer.is_ok(),
         }

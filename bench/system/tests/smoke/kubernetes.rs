@@ -82,17 +82,9 @@ fn a_keep_dir_with_which_no_pod_would_start_is_refused() {
 }
 
 #[test]
-fn the_nodes_of_the_released_manifest_move_to_their_own_services() {
+fn a_directory_for_other_hosts_gets_no_secrets() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();
-    let hosts = [0, 1, 2].map(|pod| format!("leasehold-{pod}.leasehold.locks.svc")).join(" ");
-    exits(home, &format!("init --shared {hosts}"), 0);
-    exits(home, "kubernetes --dir leasehold", 0);
-    let config = fs::read_to_string(home.join("leasehold/nodes/all/config.toml")).expect("text");
-    assert!(config.contains("3=leasehold-2.locks.svc:7401") && !config.contains(".leasehold."));
-    assert_has(&read(home, "secrets/leasehold-client-ops.yaml"), "leasehold-0.locks.svc:7400,");
-    assert_has(&read(home, "secrets/leasehold-gateway.yaml"), "gateway-key.pem");
-
     exits(home, "init --shared a b c --dir other", 0);
     assert_has(&exits(home, "kubernetes --dir other", 2), "not like leasehold-0.NAMESPACE.svc");
 }

@@ -280,13 +280,13 @@ type AcquireRequest struct {
 	RequestId string `protobuf:"bytes,8,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// Optional; up to 128 bytes that listings show for this holder or waiter, such as `checkout-7`.
 	// The default is the gateway's label. Name the process rather than the call, because each label
-	// in use takes a session. Gateways before 0.3.0 ignore this field.
+	// in use takes a session.
 	Label string `protobuf:"bytes,9,opt,name=label,proto3" json:"label,omitempty"`
 	// If the lock is lost, nobody gets it for this time, at most 60 s: for resources that cannot check
-	// tokens. Gateways before 0.4.0 ignore this field, which `Grant.lock_delay` shows.
+	// tokens.
 	LockDelay *durationpb.Duration `protobuf:"bytes,10,opt,name=lock_delay,json=lockDelay,proto3" json:"lock_delay,omitempty"`
 	// Says that `ttl` is a minimum hold, which may exceed the cluster's longest TTL. `valid_for` is then
-	// only a few seconds. Upgrade all gateways to 0.7.0 before you use such a minimum hold.
+	// only a few seconds.
 	MinHold bool `protobuf:"varint,11,opt,name=min_hold,json=minHold,proto3" json:"min_hold,omitempty"`
 }
 
@@ -683,7 +683,7 @@ type ReleaseRequest struct {
 
 	Handle string `protobuf:"bytes,1,opt,name=handle,proto3" json:"handle,omitempty"`
 	// Set this if you have stopped because no renewal came in time. The lock then counts as lost, and its
-	// lock-delay follows. Gateways before 0.8.0 ignore it, so let a lock with a lock-delay expire there.
+	// lock-delay follows.
 	Lost bool `protobuf:"varint,2,opt,name=lost,proto3" json:"lost,omitempty"`
 }
 

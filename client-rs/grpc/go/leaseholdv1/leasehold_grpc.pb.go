@@ -25,7 +25,7 @@ type LocksClient interface {
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Grant, error)
 	// Takes back the Acquire or Campaign with a request id: ends its wait, releases its grant, or
 	// refuses it if it arrives later. That call fails with CANCELLED. Call the gateway that got the
-	// request, and only if you will not use its grant. It may be repeated. Since 0.4.0.
+	// request, and only if you will not use its grant. It may be repeated.
 	Withdraw(ctx context.Context, in *WithdrawRequest, opts ...grpc.CallOption) (*WithdrawResponse, error)
 	// Restarts the TTL of a lock or leadership. It may be repeated.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
@@ -34,7 +34,7 @@ type LocksClient interface {
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// Ends a lock after a delay, or when its TTL is over if that is sooner. Do not renew it afterwards.
 	// For a job that must run once, acquire with the minimum hold as the TTL, and pass what is left
-	// of that time here. It may be repeated. Since 0.4.0.
+	// of that time here. It may be repeated.
 	ReleaseLater(ctx context.Context, in *ReleaseLaterRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// Reads a key, including every change that was acknowledged before the call.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Key, error)
@@ -217,7 +217,7 @@ type LocksServer interface {
 	Acquire(context.Context, *AcquireRequest) (*Grant, error)
 	// Takes back the Acquire or Campaign with a request id: ends its wait, releases its grant, or
 	// refuses it if it arrives later. That call fails with CANCELLED. Call the gateway that got the
-	// request, and only if you will not use its grant. It may be repeated. Since 0.4.0.
+	// request, and only if you will not use its grant. It may be repeated.
 	Withdraw(context.Context, *WithdrawRequest) (*WithdrawResponse, error)
 	// Restarts the TTL of a lock or leadership. It may be repeated.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
@@ -226,7 +226,7 @@ type LocksServer interface {
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
 	// Ends a lock after a delay, or when its TTL is over if that is sooner. Do not renew it afterwards.
 	// For a job that must run once, acquire with the minimum hold as the TTL, and pass what is left
-	// of that time here. It may be repeated. Since 0.4.0.
+	// of that time here. It may be repeated.
 	ReleaseLater(context.Context, *ReleaseLaterRequest) (*ReleaseResponse, error)
 	// Reads a key, including every change that was acknowledged before the call.
 	Get(context.Context, *GetRequest) (*Key, error)

@@ -5,6 +5,9 @@
 {{- if and .Values.storage.configured (not $losesData) }}
 {{- fail "storage.kind cannot be `volume`, because `init --storage` has told the nodes that their data never returns" }}
 {{- end }}
+{{- if and $losesData (not .Values.storage.configured) }}
+{{- fail (print "storage.kind " .Values.storage.kind " needs nodes that are configured for it: use the values of `leaseholdd init --storage`, or see `storage.configured` in the changelog") }}
+{{- end }}
 {{- if and $losesData (or (ne .Values.updateStrategy "OnDelete") (lt $members 3)) }}
 {{- fail (print "storage.kind " .Values.storage.kind " needs at least three members, and updateStrategy OnDelete: a rolling update may empty a second pod while one is down") }}
 {{- end }}

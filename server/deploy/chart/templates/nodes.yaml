@@ -64,11 +64,6 @@ spec:
             - --config=/etc/leasehold/config.toml
             - --admin-listen=0.0.0.0:7402
             - --zone=$(ZONE)
-            {{- if and (ne $kind "volume") (not .Values.storage.configured) }}
-            - --rejoin=true
-            - --data-dir=/var/lib/leasehold/data
-            - --keep-dir=/var/lib/leasehold
-            {{- end }}
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             timeoutSeconds: 5

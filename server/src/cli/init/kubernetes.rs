@@ -30,8 +30,7 @@ const HEADER: &str = "# Written by leaseholdd, which overwrites any change.\n";
 /// Write the Kubernetes Secrets and chart values for the files written by `init`
 #[derive(Debug, Parser)]
 #[command(name = "kubernetes")]
-#[command(after_help = "Run this after editing the files by hand. It also moves the nodes of an \
-    earlier release's manifest to the addresses of the chart.")]
+#[command(after_help = "Run this after editing the files by hand.")]
 pub struct Kubernetes {
     #[command(flatten)]
     place: Place,
@@ -43,17 +42,6 @@ impl Kubernetes {
         let mut dir = Directory::open(&self.place.dir)?;
         let (node, namespace) = Namespace::read(&dir)?;
         check_keep_dir(&node)?;
-        let mut peers = node.peers.clone();
-        for peer in peers.values_mut() {
-            let (old, new) = (peer.with_port(peer.port() - 1), namespace.host(pod_of(peer)?.0)?);
-            if old != *new.client() {
-                client::change_endpoints(&mut dir, Some(&old), Some(new.client()))?;
-                *peer = new.peer();
-            }
-        }
-        dir.edit(&node.dir.join(CONFIG), |text| {
-            edit::set(text, None, "peers", Some(nodes::peer_list(&peers).into()))
-        })?;
         let gateway = dir.join(cert::GATEWAY);
         if !gateway.exists() {
             cert::issue_gateway(&dir.join(CA), &[namespace.gateway()])?

@@ -19,7 +19,7 @@ pub(super) struct Traffic {
     refused: Cell<u64>,
     /// A copy, because an evicted connection loses its principal before it ends.
     pub(super) identity: OnceCell<Box<str>>,
-    /// The label of its first session. Libraries before 0.10.0 tell no other.
+    /// The label of its first session. A client need not tell another, and those of `sans_io` do not.
     session_label: OnceCell<Box<str>>,
 }
 

@@ -61,7 +61,7 @@ impl RttEstimator {
     }
 
     /// Shortens a wait for news in proportion to the shortest TTL that the cluster allows, because the news
-    /// may be of another client's lock. Nodes of 0.7.0 show that they are fast only by accepting a short TTL.
+    /// may be of another client's lock.
     pub(in crate::core::transport) fn scaled_for_news(&self, wait: Duration) -> Duration {
         let fast_ttl = Duration::from_millis(FAST_TTL_MS_MIN.into());
         lease::scaled(wait, if self.is_cluster_fast { fast_ttl } else { self.ttl })
