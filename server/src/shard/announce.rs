@@ -37,8 +37,8 @@ impl<E: Env> Shard<E> {
     /// Returns why a lease has run out of time, if this leader can know that.
     pub(super) fn ending_of(&self, lease: LeaseId) -> Option<Ending> {
         // The release of a minimum hold under an earlier leader leaves only this trace in the state.
-        let may_be_released = self.inherited.borrow().get(lease).is_some()
-            && self.state.borrow().lease(lease)?.own_lease();
+        let may_be_released =
+            self.term.has_inherited_record(lease) && self.state.borrow().lease(lease)?.own_lease();
         let announced = self.past.borrow().announced(lease).cloned();
         announced.or((!may_be_released).then_some(Ending::Silence))
     }

@@ -155,7 +155,7 @@ impl<E: Env> Shard<E> {
         let place = Place { demand, source, work, deadline: is_request.then_some(slot.deadline) };
         let chore = Chore::Propose(Box::new(Proposal { command, slot }));
         self.cleanup.backlog.borrow_mut().push(blocker, place, chore);
-        self.deadline_sweep.notify_one();
+        self.proposals.expect_overdue();
         self.start_steps();
     }
 
@@ -195,7 +195,7 @@ impl<E: Env> Shard<E> {
     /// Returns how many steps may be under way.
     fn steps_allowed(&self) -> usize {
         let for_slow_commits =
-            self.proposer.borrow().commit_time().div_duration_f32(COMMIT_TIME_PER_STEP);
+            self.proposals.queue().commit_time().div_duration_f32(COMMIT_TIME_PER_STEP);
         ((1 + for_slow_commits as usize) * self.cleanup.speed()).min(STEPS_UNDER_WAY_MAX)
     }
 

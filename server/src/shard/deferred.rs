@@ -4,6 +4,7 @@
 //! that the commands of clients get their turn in between. The list is replicated, so a new leader
 //! continues where the former one stopped.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use leasehold_protocol::command::Command;
@@ -13,16 +14,20 @@ use super::Shard;
 use super::expire::RETRY_AFTER;
 use crate::env::Env;
 
+/// Whether a `HandOver` is proposed and not yet answered.
+#[derive(Default)]
+pub(super) struct HandsOver(Cell<bool>);
+
 impl<E: Env> Shard<E> {
     /// Proposes `HandOver` if it is needed and not yet proposed.
     pub(super) fn continue_hand_over(self: &Rc<Self>) {
         let Some(leadership) = self.leads() else { return };
-        if !self.state.borrow().has_deferred() || self.hands_over.replace(true) {
+        if !self.state.borrow().has_deferred() || self.hands_over.0.replace(true) {
             return;
         }
         let shard = Rc::clone(self);
         self.propose_internal(leadership, Command::HandOver, move |outcome| {
-            shard.hands_over.set(false);
+            shard.hands_over.0.set(false);
             if outcome.is_ok() {
                 return shard.continue_hand_over();
             }

@@ -147,8 +147,8 @@ impl<E: Env> Shard<E> {
         if is_queued(&self.state.borrow(), caller.lease, caller.number) {
             let via = to.pass().unwrap_or_default().via;
             let resent = Resent { under: leadership, via, at: self.clock.now() };
-            self.waits.borrow_mut().resent.insert((caller.lease, caller.number), resent);
-            self.wait_resent.notify_all();
+            self.waits.borrow_mut().note_resent((caller.lease, caller.number), resent);
+            self.roll_calls.heard();
         }
     }
 
@@ -159,8 +159,8 @@ impl<E: Env> Shard<E> {
         waits: &[(LeaseId, Number)],
         via: NodeId,
     ) -> Result<AccessReply, ErrorCode> {
-        let has_moved = |wait| {
-            let resent = self.waits.borrow().resent.get(wait).copied();
+        let has_moved = |wait: &(LeaseId, Number)| {
+            let resent = self.waits.borrow().resent(*wait);
             resent.is_some_and(|it| it.under == leadership && it.via != via)
         };
         let waits = waits.iter().filter(|wait| !has_moved(*wait));

@@ -1,10 +1,11 @@
 //! Keeps a leader's wake-ups for what expires: leases, waits beyond their limit, forced holds and
 //! lock-delays (G3, docs/contributing/LEASES.md). What is due goes to `cleanup`.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_core::{Blocker, Change};
+use leasehold_core::{Blocker, Change, RemainingTimes};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::event::{EndReason, EventKind};
@@ -24,11 +25,6 @@ pub(super) const STALL_MIN: Duration = Duration::from_millis(250);
 /// How long after a wait's own limit the server ends it, so that the client's cancel usually comes
 /// first.
 const WAIT_GRACE: Duration = Duration::from_secs(1);
-/// How often a shard names an expired lock in the log.
-pub(super) const LOG_EVERY: Duration = Duration::from_mins(1);
-/// Number of forced holds that are logged at once. `end-sessions` can force so many that their lines would
-/// crowd out all others.
-pub(super) const FORCED_LOG_BURST: u32 = 500;
 /// Pause before a refused proposal is repeated.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Number of wheel entries that are removed in one turn, when this node no longer leads.
@@ -45,28 +41,47 @@ pub(super) const WALK_LEN: usize = 512;
 /// Pause between two turns, in which other tasks run.
 pub(super) const WALK_PAUSE: Duration = Duration::from_millis(1);
 
+/// What this node keeps for as long as it leads.
+#[derive(Default)]
+pub(super) struct Term {
+    /// The leadership under which it keeps the leases' deadlines.
+    leading: Cell<Option<Leadership>>,
+    /// The records of remaining times when it took over.
+    inherited: RefCell<RemainingTimes>,
+}
+
+impl Term {
+    pub(super) fn leadership(&self) -> Option<Leadership> {
+        self.leading.get()
+    }
+
+    pub(super) fn has_inherited_record(&self, lease: LeaseId) -> bool {
+        self.inherited.borrow().get(lease).is_some()
+    }
+}
+
 impl<E: Env> Shard<E> {
     /// Starts and ends the deadlines with this node's leadership, as long as the shard exists. Runs
     /// as one task.
     pub async fn run_leadership(self: Rc<Self>, beginning: impl Into<Beginning>) {
         let beginning: Beginning = beginning.into();
-        self.has_had_holders.set(beginning.restored.is_some_and(|it| it.has_had_holders()));
+        self.had_holders.learn(beginning);
         self.recount_usage();
         loop {
             let leadership = self.group.leadership();
-            if leadership != self.leading.get() {
-                if let Some(former) = self.leading.get() {
+            if leadership != self.term.leading.get() {
+                if let Some(former) = self.term.leading.get() {
                     tracing::info!(shard = self.id.0, term = former.term, "no longer leads");
                 }
-                self.leading.set(None);
+                self.term.leading.set(None);
                 self.leases.borrow_mut().end();
-                self.inherited.take();
+                self.term.inherited.take();
                 while !self.timers.borrow_mut().clear_some(CLEAR_LEN) {
                     give_way::<E>().await;
                 }
                 // It may have changed meanwhile.
                 let leadership = self.group.leadership();
-                self.leading.set(leadership);
+                self.term.leading.set(leadership);
                 if let Some(leadership) = leadership {
                     self.take_over(leadership, beginning);
                 }
@@ -78,8 +93,8 @@ impl<E: Env> Shard<E> {
     fn take_over(self: &Rc<Self>, leadership: Leadership, beginning: Beginning) {
         // None of this leader's own commands is applied yet, because it proposes only from here on.
         let inherited = self.state.borrow().remaining_times().clone();
-        self.inherited.replace(inherited.clone());
-        self.named_before_term.set(self.named.borrow().last_place());
+        self.term.inherited.replace(inherited.clone());
+        self.named.begin_term();
         self.leases.borrow_mut().begin(self.clock.slow_now(), inherited);
         tracing::info!(shard = self.id.0, term = leadership.term, "leads");
         if !self.state.borrow().begun() {
@@ -87,7 +102,7 @@ impl<E: Env> Shard<E> {
         }
         self.set_quarantine();
         self.continue_hand_over();
-        self.upgrade_due.notify_one();
+        self.upgrade.may_be_due();
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move { shard.walk(leadership).await });
     }
@@ -225,11 +240,11 @@ impl<E: Env> Shard<E> {
 
     /// Updates the lease table and the timing wheel from applied events.
     pub(super) fn follow_leases(self: &Rc<Self>, events: &[Change]) {
-        let leading = self.leading.get().is_some();
+        let leading = self.term.leading.get().is_some();
         for event in events.iter().filter_map(Change::other) {
             match event {
                 EventKind::LeaseEnded { lease, .. } => {
-                    self.named.borrow_mut().remove(Subject::Lease(*lease));
+                    self.named.forget(Subject::Lease(*lease));
                     let was_last = self.leases.borrow_mut().remove(*lease);
                     if was_last {
                         self.timers.borrow_mut().cancel(&TimerKind::Leases(Block::of(*lease)));
@@ -272,39 +287,12 @@ impl<E: Env> Shard<E> {
                     self.keep_delay_end(*token, *delay_ms);
                 }
                 EventKind::DelayEnded { token, .. } => {
-                    self.named.borrow_mut().remove(Subject::Delay(*token));
+                    self.named.forget(Subject::Delay(*token));
                 }
                 EventKind::QuarantineBegan { .. } if leading => self.set_quarantine(),
                 EventKind::QuarantineEnded if leading => self.quarantine_ended(),
                 _ => {}
             }
-        }
-    }
-
-    /// Logs a lock whose holder was silent for too long. Where many expire, the metrics count them
-    /// and the log names a few.
-    fn log_expired(&self, key: &[u8], token: Token) {
-        if let Some(unnamed) = self.expiries.pass(self.clock.now()) {
-            let (shard, key) = (self.id.0, String::from_utf8_lossy(key));
-            let unnamed = (unnamed > 0).then_some(unnamed);
-            tracing::info!(shard, ?key, token = token.0, unnamed, "a lock expired");
-        }
-    }
-
-    /// Logs what an operator did to a hold. Texts are quoted, so that none of them can pass for a line of
-    /// the log.
-    fn log_forced(&self, what: &str, key: &[u8], token: Token, (who, why): (&[u8], &[u8])) {
-        if let Some(unnamed) = self.forced_ends.pass(self.clock.now()) {
-            let [key, by, reason] = [key, who, why].map(String::from_utf8_lossy);
-            let unnamed = (unnamed > 0).then_some(unnamed);
-            tracing::warn!(?key, token = token.0, ?by, ?reason, unnamed, "{what}");
-        }
-    }
-
-    /// Logs how many lines `log_forced` has left out, if no later one has said that.
-    pub(super) fn log_unnamed_forced(&self) {
-        if let Some(unnamed) = self.forced_ends.take_unreported(self.clock.now()) {
-            tracing::warn!(shard = self.id.0, unnamed, "an operator forced further holds");
         }
     }
 

@@ -87,7 +87,7 @@ impl Drop for Place<'_> {
 
 /// The large requests that a node has forwarded, and that are not answered yet.
 #[derive(Default)]
-pub(super) struct LargeRequests {
+struct LargeRequests {
     bytes: Cell<usize>,
     window: RefCell<ByteWindow>,
 }
@@ -112,6 +112,14 @@ impl Drop for LargeRequest<'_> {
     fn drop(&mut self) {
         self.all.bytes.update(|bytes| bytes - self.len);
     }
+}
+
+/// The requests that this node has forwarded, and that are not answered yet.
+#[derive(Default)]
+pub(super) struct Forwarded {
+    /// Their number for each client.
+    by_client: RefCell<BTreeMap<u64, usize>>,
+    large: LargeRequests,
 }
 
 impl<E: Env> Shard<E> {
@@ -192,7 +200,7 @@ impl<E: Env> Shard<E> {
         let queued = Cell::new(false);
         let asked = async {
             let connection = self.peers.connection_to(leader, None, Class::Forward).await?;
-            let place = Place::take(&self.forwarded, client);
+            let place = Place::take(&self.forwarded.by_client, client);
             let has_its_share = place.others() >= 2 * connection.ordinary_places_left();
             if has_its_share && !is_urgent(request) {
                 return Err(PeerError::Busy);
@@ -205,7 +213,7 @@ impl<E: Env> Shard<E> {
                 request.encode_body(&mut body);
                 let is_large =
                     body.len() > SMALL_LEN_MAX && client.is_some() && !is_urgent(request);
-                let large = is_large.then(|| self.large_forwarded.admit(body.len())).transpose()?;
+                let large = is_large.then(|| self.forwarded.large.admit(body.len())).transpose()?;
                 let write = |out: &mut Vec<u8>| out.extend_from_slice(&body);
                 (self.peers.queue(&connection, peer::FORWARD, None, write)?, large)
             };

@@ -59,11 +59,16 @@ pub(super) struct Freshness {
     watched_elsewhere: Cell<Option<MonoTime>>,
     /// Notifies that `known` has changed.
     told: Notify,
-    /// Wakes the task that confirms first states.
-    pub(super) watch_opened: Notify,
+    /// Wakes the task that asks the leader.
+    needed: Notify,
 }
 
 impl Freshness {
+    /// Notes a new watcher, waiter or stale read.
+    pub(super) fn note_need(&self) {
+        self.needed.notify_one();
+    }
+
     fn is_known(&self, at: MonoTime, at_fast: FastTime) {
         self.known.set(self.known.get().max(Some(at)));
         self.known_fast.set(self.known_fast.get().max(Some(at_fast)));
@@ -77,9 +82,9 @@ impl<E: Env> Shard<E> {
         let lately = self.reads_stale();
         self.freshness.read.set(Some(self.clock.now()));
         if !lately {
-            self.watched.notify_one();
+            self.freshness.note_need();
         }
-        lately || !self.hub.borrow().is_quiet()
+        lately || !self.watches.hub().is_quiet()
     }
 
     /// Returns whether there was a stale read recently.
@@ -125,7 +130,7 @@ impl<E: Env> Shard<E> {
     /// Tracks whether this node is current, as long as the shard exists. Runs as one task.
     pub async fn run_freshness(self: Rc<Self>) {
         loop {
-            self.watched.notified().await;
+            self.freshness.needed.notified().await;
             self.follow_freshness().await;
         }
     }
@@ -139,7 +144,9 @@ impl<E: Env> Shard<E> {
         let mut was_current = false;
         // The shard's revision as the leader reported it, and when the leader was asked.
         let mut awaited: Option<(Revision, MonoTime, FastTime)> = None;
-        while !self.hub.borrow().is_quiet() || !self.waits.borrow().is_empty() || self.reads_stale()
+        while !self.watches.hub().is_quiet()
+            || !self.waits.borrow().is_empty()
+            || self.reads_stale()
         {
             let (asked, asked_fast) = (self.clock.now(), self.clock.fast_now());
             let answer = self.present_revision(URGENT_PROBE).await;
@@ -154,7 +161,7 @@ impl<E: Env> Shard<E> {
             }
             let mut known = false;
             if let Some((present, asked, asked_fast)) = awaited
-                && self.hub.borrow().head() >= present
+                && self.watches.hub().head() >= present
             {
                 // Having reached that revision counts only if it did not take too long.
                 known = self.clock.now().since(asked) <= BEHIND_MAX;
@@ -163,22 +170,21 @@ impl<E: Env> Shard<E> {
             }
             if known {
                 was_current |= self.clock.now().since(fresh_at) <= self.unsure_max();
-                self.hub.borrow_mut().set_quorum(true);
+                self.watches.set_quorum(true);
             } else if self.clock.now().since(fresh_at) > BEHIND_MAX {
-                self.hub.borrow_mut().set_quorum(false);
+                self.watches.set_quorum(false);
             }
             if self.clock.now().since(fresh_at.max(resynced_at)) > self.unsure_max() {
                 self.resync_waits().await;
                 if was_current {
                     was_current = false;
-                    let watchers = self.hub.borrow().names();
+                    let watchers = self.watches.hub().names();
                     self.send_watchers_away(watchers).await;
                 }
                 resynced_at = self.clock.now();
             }
             tick += 1;
-            self.hub.borrow_mut().tick(tick, self.clock.now());
-            self.watchers_due.notify_one();
+            self.watches.tick(tick, self.clock.now());
             E::Rt::sleep(pause).await;
         }
     }
@@ -186,7 +192,7 @@ impl<E: Env> Shard<E> {
     /// Waits until `revision` is applied here, but not beyond the deadline. A
     /// follower of a busy shard is nearly always a moment behind.
     pub(super) async fn await_revision(&self, revision: Revision, deadline: MonoTime) {
-        while self.hub.borrow().head() < revision && self.clock.now() < deadline {
+        while self.watches.hub().head() < revision && self.clock.now() < deadline {
             E::Rt::sleep(CATCH_UP_POLL).await;
         }
     }
@@ -223,7 +229,7 @@ impl<E: Env> Shard<E> {
             shard: self.id,
             prefix: probe.to_vec(),
             after: Vec::new(),
-            limit: if self.hub.borrow().is_empty() { 1 } else { LIMIT_IF_WATCHED },
+            limit: if self.watches.hub().is_empty() { 1 } else { LIMIT_IF_WATCHED },
             freshness: Wanted::Linearizable,
             timeout_ms,
         });

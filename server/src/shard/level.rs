@@ -10,6 +10,7 @@ use openraft::AsyncRuntime;
 use super::Shard;
 use super::expire::RETRY_AFTER;
 use crate::env::Env;
+use crate::env::channels::Notify;
 
 /// Returns whether the first rules would refuse this command, or give it another effect.
 pub(super) const fn needs_upgrade(command: &Command) -> bool {
@@ -23,6 +24,17 @@ pub(super) const fn needs_upgrade(command: &Command) -> bool {
     )
 }
 
+/// Wakes the task that proposes the switch.
+#[derive(Default)]
+pub(super) struct Upgrade(Notify);
+
+impl Upgrade {
+    /// Notes that this node may have become able to propose it.
+    pub(super) fn may_be_due(&self) {
+        self.0.notify_one();
+    }
+}
+
 impl<E: Env> Shard<E> {
     pub(super) fn is_upgraded(&self) -> bool {
         self.state.borrow().level() == Level::V2
@@ -33,7 +45,7 @@ impl<E: Env> Shard<E> {
         while !self.is_upgraded() {
             let has_begun = self.state.borrow().begun();
             let Some(leadership) = self.leads().filter(|_| has_begun) else {
-                self.upgrade_due.notified().await;
+                self.upgrade.0.notified().await;
                 continue;
             };
             let upgrade = vec![Command::Upgrade { to: Level::V2 }];

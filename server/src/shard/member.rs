@@ -6,6 +6,7 @@
 //! canvass, or if it had a vote before the operation that is being undone; voters are removed
 //! only while the future voters could commit.
 
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -43,6 +44,16 @@ impl Step {
     }
 }
 
+/// This shard's part in a change of the membership.
+#[derive(Default)]
+pub(super) struct Membership {
+    /// Whether a step is in progress; there is one at a time.
+    stepping: Cell<bool>,
+    /// The progress of the operation as its driver last saw it, and the version of the member table to
+    /// which it belongs.
+    progress: RefCell<(u64, Vec<ShardProgress>)>,
+}
+
 impl<E: Env> Shard<E> {
     /// Takes one step towards the goal if this node leads; otherwise forwards the request.
     pub(super) fn group_step(
@@ -55,14 +66,14 @@ impl<E: Env> Shard<E> {
         let Some(leadership) = self.leads() else {
             return self.pass_on(Request::GroupStep(request), timeout_ms, to, origin);
         };
-        if self.stepping.replace(true) {
+        if self.membership.stepping.replace(true) {
             return self.busy(&to);
         }
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let step = shard.step(leadership, &request);
             let step = E::Rt::timeout(Self::timeout(timeout_ms), step).await;
-            shard.stepping.set(false);
+            shard.membership.stepping.set(false);
             let (done, behind, waits) = match step {
                 Ok(Ok(Step::Done)) => (true, 0, String::new()),
                 Ok(Ok(Step::Waits { behind, what })) => (false, behind, what),
@@ -104,14 +115,14 @@ impl<E: Env> Shard<E> {
 
     /// Stores the progress that the operation's driver last saw, to report it on request.
     pub(crate) fn set_member_progress(&self, version: u64, progress: Vec<ShardProgress>) {
-        self.member_progress.replace((version, progress));
+        self.membership.progress.replace((version, progress));
     }
 
     /// Returns the member table as applied on this node, with the nodes' present addresses.
     pub(super) fn members_reply(&self) -> MembersReply {
         let state = self.state.borrow();
         let members = state.members();
-        let (version, progress) = &*self.member_progress.borrow();
+        let (version, progress) = &*self.membership.progress.borrow();
         let current = *version == members.version() && members.operation().is_some();
         MembersReply {
             revision: state.revision(),

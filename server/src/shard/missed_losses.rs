@@ -19,6 +19,7 @@ use openraft::AsyncRuntime;
 use super::freshness::ASK_EVERY;
 use super::{Shard, TIMEOUT_MS_DEFAULT};
 use crate::env::Env;
+use crate::env::channels::Notify;
 use crate::reply::ReplyTo;
 use crate::watch::Recalled;
 
@@ -31,13 +32,23 @@ pub(super) const fn is_recall(request: &Request) -> bool {
     matches!(request, Request::History(HistoryRequest { within_ms: RECALL, .. }))
 }
 
+/// Raised when a snapshot has left a gap in the past.
+#[derive(Default)]
+pub(super) struct Gaps(Notify);
+
+impl Gaps {
+    pub(super) fn note(&self) {
+        self.0.notify_all();
+    }
+}
+
 impl<E: Env> Shard<E> {
     /// Fills the gaps in the losses as long as the shard lives. Runs as one task.
     pub async fn run_recall(self: Rc<Self>) {
         loop {
-            let version = self.past_skipped.version();
+            let version = self.gaps.0.version();
             self.recall().await;
-            self.past_skipped.since(version).await;
+            self.gaps.0.since(version).await;
         }
     }
 
@@ -65,13 +76,13 @@ impl<E: Env> Shard<E> {
                 Err(_) => E::Rt::sleep(ASK_EVERY).await,
             }
         };
-        while self.hub.borrow().head() < present {
+        while self.watches.hub().head() < present {
             E::Rt::sleep(ASK_EVERY).await;
         }
     }
 
     async fn recall_from(&self, node: NodeId) -> Option<()> {
-        let mut recalled = Recalled::until(self.hub.borrow().head());
+        let mut recalled = Recalled::until(self.watches.hub().head());
         let mut before = Some(recalled.end());
         while before.is_some() {
             let request = Request::History(HistoryRequest {
@@ -96,7 +107,7 @@ impl<E: Env> Shard<E> {
 
     /// Answers a peer from this node's memory, if it has all that the peer asks for.
     pub(super) fn answer_recall(self: &Rc<Self>, request: Request, to: ReplyTo) {
-        let next = Revision(self.hub.borrow().head().0 + 1);
+        let next = Revision(self.watches.hub().head().0 + 1);
         let known = self.past.borrow().gap()..=HistoryPosition { revision: next, index: 0 };
         let Request::History(HistoryRequest { before: Some(before), .. }) = request else {
             return to.error(ErrorCode::MALFORMED, NodeId(0));

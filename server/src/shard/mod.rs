@@ -19,6 +19,7 @@ mod cleanup;
 mod cost;
 mod count;
 mod deferred;
+mod end_log;
 mod evict;
 mod expire;
 mod fair;
@@ -51,14 +52,12 @@ mod watch;
 mod window;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_core::{Change, Changes, RemainingTimes, State};
+use leasehold_core::{Change, Changes, State};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
-use leasehold_protocol::member::ShardProgress;
 use leasehold_protocol::peer::special::URGENT_PROBE;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
@@ -71,18 +70,15 @@ pub use self::evict::{EVICTION_TIME, run_evictions};
 pub use self::expire::run_wheel;
 pub use self::forward::split_edition;
 use self::freshness::Freshness;
-use self::proposer::Proposer;
 pub use self::quarantine::Beginning;
 use self::waits::Waits;
 use crate::access::{Access, Usage};
 use crate::admin::{CoreHandle, Counter};
-use crate::env::channels::{Notify, Semaphore};
 use crate::env::{Clock, Env, MonoTime};
-use crate::lease::{CoreWheel, LeaseTable, NamedDeadlines, ShardTimers};
+use crate::lease::{CoreWheel, LeaseTable, ShardTimers};
 use crate::raft::{Group, Leadership, Peers};
 use crate::reply::ReplyTo;
-use crate::trace::Throttle;
-use crate::watch::{Hub, Past, Sizes};
+use crate::watch::{Past, Sizes};
 
 /// Upper limit for the time that a request can ask to wait, in milliseconds.
 pub const TIMEOUT_MS_MAX: u32 = 60_000;
@@ -144,87 +140,52 @@ pub struct ShardCore<E: Env> {
     pub ttl_ms_max: u32,
 }
 
-/// One shard on one node.
+/// One shard on one node. Each feature keeps its state in a type of its own, whose fields only its module sees.
 pub struct Shard<E: Env> {
     id: ShardId,
     group: Rc<Group<E>>,
     state: Rc<RefCell<State>>,
     peers: Rc<Peers<E>>,
     clock: E::Clock,
-    timers: RefCell<ShardTimers>,
-    leases: RefCell<LeaseTable>,
-    /// The records of remaining times when this leader took over.
-    inherited: RefCell<RemainingTimes>,
-    named: RefCell<NamedDeadlines>,
-    /// The last place in `named` when this leader took over.
-    named_before_term: Cell<u64>,
-    /// Raised when this node has set a named deadline.
-    named_changed: Notify,
-    /// Raised while the state shows that the leader may have named deadlines.
-    named_expected: Notify,
-    /// When the last renewal reached this leader.
-    last_renewal_at: Cell<MonoTime>,
-    /// Limits how many expired locks are logged.
-    expiries: Throttle,
-    /// The same for holds that an operator ends.
-    forced_ends: Throttle,
-    /// The same for the clients that fill the queue.
-    busy_clients: Throttle,
     access: Access,
-    /// Kept, like the deadlines, while this node leads.
-    usage: Usage,
-    waits: RefCell<Waits>,
-    /// Raised when a waiting acquire reaches this leader again.
-    wait_resent: Notify,
-    backups: RefCell<Backups>,
-    causes: RefCell<Causes>,
-    cleanup: Cleanup,
-    proposer: RefCell<Proposer>,
-    /// The number of each client's requests that this node has forwarded, and that are not answered yet.
-    forwarded: RefCell<BTreeMap<u64, usize>>,
-    large_forwarded: forward::LargeRequests,
-    /// Raised when a command is queued or a proposal ends.
-    work: Notify,
-    /// Wakes the deadline sweeper when the first request arrives.
-    deadline_sweep: Notify,
-    /// Cloned by each waiting renewal, read and forwarded request, so that the reference count
-    /// tells their number.
-    under_way: Rc<()>,
-    /// Held while a read is computed.
-    reads: Semaphore,
-    /// The same for urgent reads, which do not wait behind the others.
-    urgent_reads: Semaphore,
-    /// What the reads have cost since they last gave way, in bytes.
-    read_bytes: Cell<usize>,
-    /// The leadership under which this node keeps the leases' deadlines.
-    leading: Cell<Option<Leadership>>,
-    hub: RefCell<Hub>,
-    past: RefCell<Past>,
-    /// Signalled when a snapshot has left a gap in `past`.
-    past_skipped: Notify,
-    /// Wakes the task that sends events to watchers.
-    watchers_due: Notify,
-    /// Whether there are new events for watchers, to be sent after the command replies.
-    notify_watchers_after_replies: Cell<bool>,
-    /// Signalled when there is a new watcher, waiter or stale read.
-    watched: Notify,
-    freshness: Freshness,
-    /// See `Restored::has_had_holders`.
-    has_had_holders: Cell<bool>,
-    stopping: Cell<bool>,
-    /// Whether a `HandOver` is proposed and not yet answered.
-    hands_over: Cell<bool>,
-    /// Raised when this node may have become able to propose the later rules.
-    upgrade_due: Notify,
-    /// Whether a step of a membership change is in progress; there is one at a time.
-    stepping: Cell<bool>,
-    /// The progress of a membership operation as its driver last saw it, and the version of the
-    /// member table to which it belongs.
-    member_progress: RefCell<(u64, Vec<ShardProgress>)>,
+    metrics: CoreHandle,
     shards_total: u32,
     state_size_max: usize,
     ttl_ms_max: u32,
-    metrics: CoreHandle,
+    stopping: Cell<bool>,
+    /// Cloned by each waiting renewal, read and forwarded request, so that the reference count
+    /// tells their number.
+    under_way: Rc<()>,
+
+    // Requests.
+    proposals: propose::Proposals,
+    forwarded: forward::Forwarded,
+    reads: read::Reads,
+    waits: RefCell<Waits>,
+    roll_calls: switch_over::RollCalls,
+    backups: RefCell<Backups>,
+    membership: member::Membership,
+    busy_log: sender::BusyLog,
+
+    // The leader's duties.
+    term: expire::Term,
+    timers: RefCell<ShardTimers>,
+    leases: RefCell<LeaseTable>,
+    last_renewal: renew::LastRenewal,
+    named: named::Named,
+    usage: Usage,
+    cleanup: Cleanup,
+    hands_over: deferred::HandsOver,
+    upgrade: level::Upgrade,
+    had_holders: quarantine::HadHolders,
+    end_log: end_log::EndLog,
+
+    // What every node tells of the applied events.
+    watches: watch::Watches,
+    freshness: Freshness,
+    past: RefCell<Past>,
+    gaps: missed_losses::Gaps,
+    causes: RefCell<Causes>,
 }
 
 impl<E: Env> Shard<E> {
@@ -238,7 +199,7 @@ impl<E: Env> Shard<E> {
         core: ShardCore<E>,
     ) -> Rc<Self> {
         let ShardCore { shards_total, clock, wheel, metrics, watch_sizes, access, .. } = core;
-        let hub = RefCell::new(Hub::new(&state.borrow(), watch_sizes));
+        let watches = watch::Watches::new(&state.borrow(), watch_sizes);
         let past = RefCell::new(Past::new(watch_sizes, state.borrow().revision(), clock.wall_ms()));
         let shard = Rc::new(Self {
             id,
@@ -246,51 +207,37 @@ impl<E: Env> Shard<E> {
             state,
             peers,
             clock,
-            timers: RefCell::new(ShardTimers::new(id, wheel)),
-            leases: RefCell::default(),
-            inherited: RefCell::default(),
-            named: RefCell::default(),
-            named_before_term: Cell::new(0),
-            named_changed: Notify::new(),
-            named_expected: Notify::new(),
-            last_renewal_at: Cell::default(),
-            expiries: Throttle::new(expire::LOG_EVERY),
-            forced_ends: Throttle::with_burst(Duration::from_secs(1), expire::FORCED_LOG_BURST),
-            busy_clients: Throttle::new(expire::LOG_EVERY),
             usage: Usage::new(access.clone()),
             access,
-            waits: RefCell::default(),
-            wait_resent: Notify::new(),
-            backups: RefCell::default(),
-            causes: RefCell::default(),
-            cleanup: Cleanup::default(),
-            proposer: RefCell::default(),
-            forwarded: RefCell::default(),
-            large_forwarded: forward::LargeRequests::default(),
-            work: Notify::new(),
-            deadline_sweep: Notify::new(),
-            under_way: Rc::new(()),
-            reads: Semaphore::new(1),
-            urgent_reads: Semaphore::new(1),
-            read_bytes: Cell::new(0),
-            leading: Cell::new(None),
-            hub,
-            past,
-            past_skipped: Notify::new(),
-            watchers_due: Notify::new(),
-            notify_watchers_after_replies: Cell::new(false),
-            watched: Notify::new(),
-            freshness: Freshness::default(),
-            has_had_holders: Cell::new(true),
-            stopping: Cell::new(false),
-            hands_over: Cell::new(false),
-            upgrade_due: Notify::default(),
-            stepping: Cell::new(false),
-            member_progress: RefCell::default(),
+            metrics,
             shards_total,
             state_size_max: core.state_size_max,
             ttl_ms_max: core.ttl_ms_max,
-            metrics,
+            stopping: Cell::new(false),
+            under_way: Rc::new(()),
+            proposals: propose::Proposals::default(),
+            forwarded: forward::Forwarded::default(),
+            reads: read::Reads::default(),
+            waits: RefCell::default(),
+            roll_calls: switch_over::RollCalls::default(),
+            backups: RefCell::default(),
+            membership: member::Membership::default(),
+            busy_log: sender::BusyLog::default(),
+            term: expire::Term::default(),
+            timers: RefCell::new(ShardTimers::new(id, wheel)),
+            leases: RefCell::default(),
+            last_renewal: renew::LastRenewal::default(),
+            named: named::Named::default(),
+            cleanup: Cleanup::default(),
+            hands_over: deferred::HandsOver::default(),
+            upgrade: level::Upgrade::default(),
+            had_holders: quarantine::HadHolders::default(),
+            end_log: end_log::EndLog::default(),
+            watches,
+            freshness: Freshness::default(),
+            past,
+            gaps: missed_losses::Gaps::default(),
+            causes: RefCell::default(),
         });
         shard.listen_for_endings();
         shard.listen_for_roll_calls();
@@ -393,9 +340,7 @@ impl<E: Env> Shard<E> {
             self.group.announce_commit();
         }
         self.past.borrow_mut().applied(changes, |label| self.count_expired(label));
-        if self.hub.borrow_mut().applied(self.state.borrow().revision(), changes.list.drain(..)) {
-            self.notify_watchers_after_replies.set(true);
-        }
+        self.watches.applied(self.state.borrow().revision(), changes);
     }
 
     /// Called when the commands of an entry are answered. Sends their events to watchers, who thus
@@ -403,14 +348,12 @@ impl<E: Env> Shard<E> {
     pub fn answered(self: &Rc<Self>) {
         self.continue_hand_over();
         if !self.is_upgraded() && self.leads().is_some() {
-            self.upgrade_due.notify_one();
+            self.upgrade.may_be_due();
         }
         if self.may_have_named_deadlines() {
-            self.named_expected.notify_all();
+            self.named.expect();
         }
-        if self.notify_watchers_after_replies.take() {
-            self.watchers_due.notify_one();
-        }
+        self.watches.answered();
     }
 
     /// Handles a snapshot that replaced the state, so that events were skipped.
@@ -418,12 +361,11 @@ impl<E: Env> Shard<E> {
         self.metrics.count(Counter::SnapshotsInstalled);
         self.recount_usage();
         self.forget_ended_deadlines();
-        self.named_expected.notify_all();
+        self.named.expect();
         drop(E::Rt::spawn(self.resync_waits()));
         self.past.borrow_mut().skipped(self.state.borrow().revision(), self.clock.wall_ms());
-        self.past_skipped.notify_all();
-        self.hub.borrow_mut().installed(&self.state.borrow());
-        self.watchers_due.notify_one();
+        self.gaps.note();
+        self.watches.installed(&self.state.borrow());
     }
 
     /// Returns the number of holds of this shard.
@@ -468,7 +410,7 @@ impl<E: Env> Shard<E> {
     /// Returns the leadership under which this node may answer for the shard.
     fn leads(&self) -> Option<Leadership> {
         let leadership = self.group.leadership()?;
-        (self.leading.get() == Some(leadership)).then_some(leadership)
+        (self.term.leadership() == Some(leadership)).then_some(leadership)
     }
 
     /// Returns a place among the waiting requests, freed when dropped; `None` if all are taken.

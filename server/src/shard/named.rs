@@ -4,6 +4,7 @@
 //! with the next remaining times. Nothing of this enters the log. Without it, a new leader continues
 //! from the log, which is later and so still safe.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::expire::{RETRY_AFTER, WALK_LEN};
 use super::{Origin, Shard};
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, SlowTime, within};
-use crate::lease::{Deadline, Subject};
+use crate::lease::{Deadline, NamedDeadlines, Subject};
 use crate::raft::Leadership;
 
 /// Time after which a question is answered without news, well within the asker's time limit.
@@ -41,29 +43,57 @@ struct News {
     remaining: Vec<(Subject, u32, Option<Secret>)>,
 }
 
+/// The named deadlines that this node knows.
+#[derive(Default)]
+pub(super) struct Named {
+    deadlines: RefCell<NamedDeadlines>,
+    /// The last place in `deadlines` when this leader took over.
+    before_term: Cell<u64>,
+    /// Raised when this node has set a deadline.
+    changed: Notify,
+    /// Raised while the state shows that the leader may have any.
+    expected: Notify,
+}
+
+impl Named {
+    pub(super) fn begin_term(&self) {
+        self.before_term.set(self.deadlines.borrow().last_place());
+    }
+
+    pub(super) fn forget(&self, subject: Subject) {
+        self.deadlines.borrow_mut().remove(subject);
+    }
+
+    pub(super) fn expect(&self) {
+        self.expected.notify_all();
+    }
+}
+
 impl<E: Env> Shard<E> {
     /// Keeps the end of a lease that this leader has shortened.
     pub(super) fn keep_lease_end(&self, leadership: Leadership, lease: LeaseId, ttl_ms: u32) {
         let (now, leases) = (self.clock.slow_now(), self.leases.borrow());
         let at = after_ms(now, leases.remaining_ms(lease, ttl_ms, now));
         let deadline = Deadline { at, close: leases.closing_secret(lease), term: leadership.term };
-        self.named.borrow_mut().set(Subject::Lease(lease), deadline);
-        self.named_changed.notify_all();
+        self.named.deadlines.borrow_mut().set(Subject::Lease(lease), deadline);
+        self.named.changed.notify_all();
     }
 
     /// Returns the end of a lock-delay that has begun by now, and keeps it.
     pub(super) fn keep_delay_end(&self, token: Token, delay_ms: u32) -> SlowTime {
-        let term = self.leading.get().map_or(0, |leadership| leadership.term);
+        let term = self.term.leadership().map_or(0, |leadership| leadership.term);
         let deadline =
             Deadline { at: after_ms(self.clock.slow_now(), delay_ms), close: None, term };
-        self.named_changed.notify_all();
-        self.named.borrow_mut().set(Subject::Delay(token), deadline)
+        self.named.changed.notify_all();
+        self.named.deadlines.borrow_mut().set(Subject::Delay(token), deadline)
     }
 
     /// Shortens a lease as the previous leader had. The word of an earlier leader does not count,
     /// because the lease may have been renewed since.
     pub(super) fn resume_shortened(&self, leadership: Leadership, lease: LeaseId, ttl_ms: u32) {
-        let Some(deadline) = self.named.borrow().get(Subject::Lease(lease)) else { return };
+        let Some(deadline) = self.named.deadlines.borrow().get(Subject::Lease(lease)) else {
+            return;
+        };
         if deadline.term != self.group.previous_term() || self.leases.borrow().has_stamp(lease) {
             return;
         }
@@ -75,7 +105,7 @@ impl<E: Env> Shard<E> {
 
     /// Forgets the deadlines whose ends a snapshot has skipped.
     pub(super) fn forget_ended_deadlines(&self) {
-        self.named.borrow_mut().retain(|subject| self.is_live(subject));
+        self.named.deadlines.borrow_mut().retain(|subject| self.is_live(subject));
     }
 
     fn is_live(&self, subject: Subject) -> bool {
@@ -95,7 +125,7 @@ impl<E: Env> Shard<E> {
     pub async fn run_named_deadlines(self: Rc<Self>) {
         let mut cursor = Cursor::default();
         loop {
-            self.named_expected.until(|| self.may_have_named_deadlines()).await;
+            self.named.expected.until(|| self.may_have_named_deadlines()).await;
             let (changed, leader) =
                 (self.group.leadership_changed(), self.elsewhere(Origin::Client));
             let follow = async {
@@ -121,7 +151,7 @@ impl<E: Env> Shard<E> {
             if is_behind || self.is_live(subject) {
                 let deadline =
                     Deadline { at: after_ms(now, remaining_ms), close, term: cursor.term };
-                self.named.borrow_mut().set(subject, deadline);
+                self.named.deadlines.borrow_mut().set(subject, deadline);
             }
         }
         cursor
@@ -146,12 +176,14 @@ impl<E: Env> Shard<E> {
             let term = self.leads()?.term;
             // What is older than the take-over was not set by this leader.
             let place =
-                if cursor.term == term { cursor.place } else { self.named_before_term.get() };
+                if cursor.term == term { cursor.place } else { self.named.before_term.get() };
             Some(Cursor { term, place })
         };
-        let has_news = || unseen().is_some_and(|it| it.place < self.named.borrow().last_place());
-        within::<E, _>(QUESTION_OPEN_MAX, self.named_changed.until(has_news)).await;
-        let (mut cursor, now, named) = (unseen()?, self.clock.slow_now(), self.named.borrow());
+        let has_news =
+            || unseen().is_some_and(|it| it.place < self.named.deadlines.borrow().last_place());
+        within::<E, _>(QUESTION_OPEN_MAX, self.named.changed.until(has_news)).await;
+        let (mut cursor, now, named) =
+            (unseen()?, self.clock.slow_now(), self.named.deadlines.borrow());
         let news: Vec<_> = named.after(cursor.place).take(WALK_LEN).collect();
         cursor.place = news.last().map_or(named.last_place(), |(place, ..)| *place);
         let own = news.into_iter().filter(|(.., deadline)| deadline.term == cursor.term);

@@ -1,6 +1,7 @@
 //! Takes a command from its arrival to its outcome: it waits for a proposal, becomes part of a log
 //! entry, and is answered when that entry is applied.
 
+use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,17 +18,39 @@ use leasehold_protocol::shard::{
 };
 use openraft::AsyncRuntime;
 
-use super::proposer::{Commit, Entry, Moment};
+use super::proposer::{Commit, Entry, Moment, Proposer};
 use super::slot::{Recipient, Slot};
 use super::window::Window;
 use super::{Origin, Shard};
 use crate::admin::{Counter, Distribution};
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime, within};
 use crate::raft::{Leadership, ProposeError};
 use crate::reply::{ReplyTo, error};
 
 /// Interval between searches for overdue requests, while any request is waiting.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
+
+/// The commands on their way into the log, and what wakes the tasks that move them.
+#[derive(Default)]
+pub(super) struct Proposals {
+    queue: RefCell<Proposer>,
+    /// Raised when a command is queued or a proposal ends.
+    work: Notify,
+    /// Wakes the search for overdue requests when the first one arrives.
+    sweep: Notify,
+}
+
+impl Proposals {
+    pub(super) fn queue(&self) -> Ref<'_, Proposer> {
+        self.queue.borrow()
+    }
+
+    /// Notes that a request waits, and can become overdue.
+    pub(super) fn expect_overdue(&self) {
+        self.sweep.notify_one();
+    }
+}
 
 impl<E: Env> Shard<E> {
     /// Handles a client's command: proposes it if this node leads, or else forwards it to the
@@ -239,18 +262,22 @@ impl<E: Env> Shard<E> {
     /// Queues a command for the log.
     pub(super) fn push(self: &Rc<Self>, command: Command, slot: Slot) {
         let now = self.clock.now();
-        let refused = self.proposer.borrow_mut().push(command, slot, &self.state.borrow(), now);
-        self.work.notify_one();
-        self.deadline_sweep.notify_one();
+        let refused =
+            self.proposals.queue.borrow_mut().push(command, slot, &self.state.borrow(), now);
+        self.proposals.work.notify_one();
+        self.proposals.sweep.notify_one();
         self.refuse_all(refused, ErrorCode::BUSY);
     }
 
     /// Proposes the waiting commands as long as the shard exists. Runs as one task.
     pub async fn run_proposals(self: Rc<Self>) {
         loop {
-            self.work.until(|| self.proposer.borrow().is_ready(self.window())).await;
+            self.proposals
+                .work
+                .until(|| self.proposals.queue.borrow().is_ready(self.window()))
+                .await;
             // Otherwise a light client exceeds the window, and would gain nothing by waiting.
-            if self.proposer.borrow().has_room(self.window()) {
+            if self.proposals.queue.borrow().has_room(self.window()) {
                 self.gather().await;
                 self.keep_pace().await;
             }
@@ -266,9 +293,10 @@ impl<E: Env> Shard<E> {
     /// Waits until the pause after the last proposal is over.
     async fn keep_pace(&self) {
         loop {
-            let count = self.proposer.borrow().in_flight();
-            let left = self.proposer.borrow().pause_left(self.clock.now());
-            let committed = self.work.until(|| self.proposer.borrow().in_flight() < count);
+            let count = self.proposals.queue.borrow().in_flight();
+            let left = self.proposals.queue.borrow().pause_left(self.clock.now());
+            let committed =
+                self.proposals.work.until(|| self.proposals.queue.borrow().in_flight() < count);
             if left.is_zero() || within::<E, _>(left, committed).await.is_none() {
                 return;
             }
@@ -278,15 +306,15 @@ impl<E: Env> Shard<E> {
     /// Lets a small batch grow until the running sync ends. Its entry could not be synced before
     /// then, and each entry costs every node a message and a wake-up.
     async fn gather(&self) {
-        let is_due = || !self.proposer.borrow().should_gather();
+        let is_due = || !self.proposals.queue.borrow().should_gather();
         if !is_due() {
-            E::Rt::select2(self.group.await_quick_sync(), self.work.until(is_due)).await;
+            E::Rt::select2(self.group.await_quick_sync(), self.proposals.work.until(is_due)).await;
         }
     }
 
     fn propose_pending(self: &Rc<Self>) {
         let Some(leadership) = self.leads() else {
-            let slots = self.proposer.borrow_mut().take_all();
+            let slots = self.proposals.queue.borrow_mut().take_all();
             return self.refuse_all(slots, ErrorCode::NOT_LEADER);
         };
         let now = self.clock.now();
@@ -299,7 +327,7 @@ impl<E: Env> Shard<E> {
                 Moment { leadership, now, wall_ms, state, leases, room, window: self.window() };
             let waited =
                 |time: Duration| self.metrics.record(Distribution::Queue, time.as_nanos() as u64);
-            self.proposer.borrow_mut().take(moment, waited)
+            self.proposals.queue.borrow_mut().take(moment, waited)
         };
         self.refuse_all(taken.stale, ErrorCode::NOT_LEADER);
         self.refuse_for_room(taken.refused);
@@ -319,11 +347,11 @@ impl<E: Env> Shard<E> {
             let on_empty_links = shard.group.commit_times().on_empty_links;
             let commit = outcome.is_ok().then_some(Commit { at, took, on_empty_links });
             if commit.is_some() {
-                shard.group.log_if_slow(took, shard.proposer.borrow().commit_time());
+                shard.group.log_if_slow(took, shard.proposals.queue.borrow().commit_time());
                 shard.metrics.record(Distribution::Commit, took.as_nanos() as u64);
             }
-            let slots = shard.proposer.borrow_mut().end(entry.proposal, commit);
-            shard.work.notify_one();
+            let slots = shard.proposals.queue.borrow_mut().end(entry.proposal, commit);
+            shard.proposals.work.notify_one();
             shard.settle(slots, outcome);
         });
     }
@@ -360,7 +388,7 @@ impl<E: Env> Shard<E> {
                     wait.is_none_or(|wait| self.waits.borrow_mut().settle(wait, Some(&outcome)));
                 if wanted {
                     if matches!(outcome, Outcome::Queued { .. }) {
-                        self.watched.notify_one();
+                        self.freshness.note_need();
                     }
                     to.outcome(outcome, leader);
                 }
@@ -408,22 +436,22 @@ impl<E: Env> Shard<E> {
     /// Answers overdue requests with an error as long as the shard exists. Runs as one task.
     pub async fn run_deadlines(self: Rc<Self>) {
         loop {
-            if self.proposer.borrow().is_idle() && !self.cleanup.has_requests() {
-                self.deadline_sweep.notified().await;
+            if self.proposals.queue.borrow().is_idle() && !self.cleanup.has_requests() {
+                self.proposals.sweep.notified().await;
             }
             E::Rt::sleep(SWEEP_EVERY).await;
             self.refuse_overdue_chores();
             self.log_busy_client();
             let now = self.clock.now();
             if self.group.has_majority() {
-                let overdue = self.proposer.borrow_mut().take_overdue(now);
+                let overdue = self.proposals.queue.borrow_mut().take_overdue(now);
                 self.refuse_all(overdue, ErrorCode::BUSY);
             } else {
                 // These commands were not proposed, so clients may send them to another node.
-                let pending = self.proposer.borrow_mut().take_all();
+                let pending = self.proposals.queue.borrow_mut().take_all();
                 self.refuse_all(pending, ErrorCode::NO_QUORUM);
             }
-            let unanswered = self.proposer.borrow_mut().take_unanswered(now);
+            let unanswered = self.proposals.queue.borrow_mut().take_unanswered(now);
             self.refuse_all(unanswered, ErrorCode::DEADLINE);
         }
     }

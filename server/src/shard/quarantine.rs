@@ -9,6 +9,7 @@
 //! In a closed cluster, no time counts, because the old cluster may run until an operator says that it
 //! is gone. `end-quarantine` skips the wait, and `reopen` begins it.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -67,6 +68,21 @@ impl Beginning {
     }
 }
 
+/// See `Restored::has_had_holders`. It is assumed until the shard's beginning is known.
+pub(super) struct HadHolders(Cell<bool>);
+
+impl Default for HadHolders {
+    fn default() -> Self {
+        Self(Cell::new(true))
+    }
+}
+
+impl HadHolders {
+    pub(super) fn learn(&self, beginning: Beginning) {
+        self.0.set(beginning.restored.is_some_and(|it| it.has_had_holders()));
+    }
+}
+
 impl<E: Env> Shard<E> {
     /// Lets the leader check a client's command against the quarantine and the rules, and returns its refusal, if any.
     pub(super) fn check_quarantine(&self, command: &mut Command) -> Result<(), Reply> {
@@ -84,7 +100,7 @@ impl<E: Env> Shard<E> {
                 Err(not_ready())
             }
             // The options of `restore` shorten such a quarantine. An installer must not end it by mistake.
-            Command::EndQuarantine if self.has_had_holders.get() && self.still_quarantined() => {
+            Command::EndQuarantine if self.had_holders.0.get() && self.still_quarantined() => {
                 let text = format!("The quarantine cannot be ended: {}", self.advice());
                 Err(error(ErrorCode::INTERNAL_COMMAND, text, NodeId(0), 0))
             }
@@ -124,7 +140,7 @@ impl<E: Env> Shard<E> {
         }
         let recorded = self.recorded_quarantine();
         let is_closed = self.timers.borrow().when(&TimerKind::Closed).is_some();
-        let wait_ms = if self.leading.get().is_some() && !is_closed {
+        let wait_ms = if self.term.leadership().is_some() && !is_closed {
             self.quarantine_timer().unwrap_or_default().as_millis() as u32
         } else {
             recorded.wait_ms

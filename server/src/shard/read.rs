@@ -6,6 +6,7 @@
 //! one after a while waits briefly, so that the node can tell the age of its state (see
 //! `freshness`).
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use leasehold_protocol::error::ErrorCode;
@@ -20,6 +21,7 @@ use openraft::AsyncRuntime;
 
 use super::missed_losses::is_recall;
 use super::{Origin, Shard, is_urgent};
+use crate::env::channels::Semaphore;
 use crate::env::{Clock, Env, give_way};
 use crate::raft::{TransferError, TransferReason};
 use crate::reply::{ReplyTo, size_of_reply};
@@ -27,6 +29,22 @@ use crate::reply::{ReplyTo, size_of_reply};
 /// Other tasks get their turn after so many reads, or after replies of so many bytes: about a millisecond.
 const READS_PER_TURN: usize = 64;
 const BYTES_PER_TURN: usize = 64 * 1024;
+
+/// The reads that wait for their turn.
+pub(super) struct Reads {
+    /// Held while a read is computed.
+    ordinary: Semaphore,
+    /// The same for urgent reads, which do not wait behind the others.
+    urgent: Semaphore,
+    /// What the reads have cost since they last gave way, in bytes.
+    bytes: Cell<usize>,
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        Self { ordinary: Semaphore::new(1), urgent: Semaphore::new(1), bytes: Cell::new(0) }
+    }
+}
 
 impl<E: Env> Shard<E> {
     pub(super) fn read(self: &Rc<Self>, request: Request, to: ReplyTo, origin: Origin) {
@@ -84,7 +102,7 @@ impl<E: Env> Shard<E> {
     /// Answers a read after those before it. Thousands may be ready at once, so other tasks run in
     /// between.
     pub(super) async fn answer_in_turn(&self, request: &Request, to: &ReplyTo, stale: bool) {
-        let line = if is_urgent(request) { &self.urgent_reads } else { &self.reads };
+        let line = if is_urgent(request) { &self.reads.urgent } else { &self.reads.ordinary };
         let _turn = line.acquire().await;
         // Even the shortest read counts as its share of a turn.
         let mut bytes = BYTES_PER_TURN / READS_PER_TURN;
@@ -97,9 +115,9 @@ impl<E: Env> Shard<E> {
         } else {
             self.busy(to);
         }
-        self.read_bytes.set(self.read_bytes.get() + bytes);
-        if self.read_bytes.get() >= BYTES_PER_TURN {
-            self.read_bytes.set(0);
+        self.reads.bytes.set(self.reads.bytes.get() + bytes);
+        if self.reads.bytes.get() >= BYTES_PER_TURN {
+            self.reads.bytes.set(0);
             give_way::<E>().await;
         }
     }

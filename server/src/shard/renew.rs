@@ -10,6 +10,7 @@
 //! A round costs several times as much as the renewal itself. So routine renewals that arrive close together
 //! wait for the same one.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
-use crate::env::{Clock, Env};
+use crate::env::{Clock, Env, MonoTime};
 use crate::lease::Extended;
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
@@ -32,6 +33,10 @@ use crate::reply::ReplyTo;
 const SPARE_TIME: Duration = Duration::from_millis(4);
 /// A message with more leases than this is worth a round of its own.
 const SHARING_LEASES_MAX: usize = 32;
+
+/// When the last renewal reached this leader.
+#[derive(Default)]
+pub(super) struct LastRenewal(Cell<MonoTime>);
 
 impl<E: Env> Shard<E> {
     pub(super) fn renew(self: &Rc<Self>, request: RenewRequest, to: ReplyTo, origin: Origin) {
@@ -52,7 +57,7 @@ impl<E: Env> Shard<E> {
         }
         let Some(room) = self.room_to_renew() else { return self.busy(&to) };
         let may_wait = self.may_wait_for_round(&request);
-        self.last_renewal_at.set(self.clock.now());
+        self.last_renewal.0.set(self.clock.now());
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let confirmed = if may_wait {
@@ -74,7 +79,7 @@ impl<E: Env> Shard<E> {
 
     fn may_wait_for_round(&self, request: &RenewRequest) -> bool {
         // Where renewals are rare, no other one would come to share the round.
-        let is_alone = self.clock.now().since(self.last_renewal_at.get()) > SPARE_TIME;
+        let is_alone = self.clock.now().since(self.last_renewal.0.get()) > SPARE_TIME;
         // The client suspects this node, and turns to another one unless it answers at once.
         let is_probe = request.items.is_empty();
         let is_large = request.items.len() > SHARING_LEASES_MAX;

@@ -4,6 +4,8 @@
 //! nothing by more processes or connections. A connection keeps its first label, so that its commands stay in one line and in order.
 //! A node that forwards a command does not say from which connection it came, and so counts as the connection.
 
+use std::time::Duration;
+
 use leasehold_core::State;
 use leasehold_protocol::command::Command;
 
@@ -11,6 +13,7 @@ use super::Shard;
 use crate::access::{Label, number_of};
 use crate::env::{Clock, Env};
 use crate::reply::ReplyTo;
+use crate::trace::Throttle;
 
 /// From this many commands on, the queue is long.
 const BUSY_LEN: usize = 256;
@@ -21,6 +24,15 @@ pub(super) struct Sender {
     pub(super) identity: u64,
     pub(super) label: Label,
     pub(super) connection: u64,
+}
+
+/// Limits how often the client that fills the queue is logged.
+pub(super) struct BusyLog(Throttle);
+
+impl Default for BusyLog {
+    fn default() -> Self {
+        Self(Throttle::new(Duration::from_mins(1)))
+    }
 }
 
 impl<E: Env> Shard<E> {
@@ -48,12 +60,12 @@ impl<E: Env> Shard<E> {
     /// Names the heaviest user of a long queue in the log, at most once a minute.
     pub(super) fn log_busy_client(&self) {
         let now = self.clock.now();
-        let proposer = self.proposer.borrow();
+        let proposer = self.proposals.queue();
         let commands = proposer.pending().len();
         if commands >= BUSY_LEN
             && let Some(oldest) = proposer.pending().heaviest()
             && oldest.slot.sender.is_some()
-            && self.busy_clients.pass(now).is_some()
+            && self.busy_log.0.pass(now).is_some()
         {
             let state = self.state.borrow();
             let label = label_of(&oldest.command, &state).unwrap_or_default();

@@ -21,11 +21,25 @@ use openraft::AsyncRuntime;
 use super::Shard;
 use super::slot::Slot;
 use super::waits::WaitName;
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, within};
 
 /// A waiter whose node has just died needs up to a second to find another. The refusal must still arrive
 /// within the 2 s that a client allows for one attempt.
 const ANSWER_TIME: Duration = Duration::from_millis(1_500);
+
+/// Wakes the switch-overs that wait for their successors.
+#[derive(Default)]
+pub(super) struct RollCalls {
+    resent: Notify,
+}
+
+impl RollCalls {
+    /// Notes that a waiting acquire has reached this leader again.
+    pub(super) fn heard(&self) {
+        self.resent.notify_all();
+    }
+}
 
 impl<E: Env> Shard<E> {
     pub(super) fn switch_over(self: &Rc<Self>, command: Command, slot: Slot) {
@@ -74,12 +88,12 @@ impl<E: Env> Shard<E> {
 
     async fn answers_roll_call(&self, wait: WaitName) -> bool {
         let began = self.clock.now();
-        let has_answered = || self.waits.borrow().resent.get(&wait).is_some_and(|it| it.at > began);
+        let has_answered = || self.waits.borrow().resent(wait).is_some_and(|it| it.at > began);
         let call = async {
             self.group.call_roll(codec::encode(&wait)).await;
             std::future::pending::<()>().await;
         };
-        let answer = E::Rt::select2(self.wait_resent.until(has_answered), call);
+        let answer = E::Rt::select2(self.roll_calls.resent.until(has_answered), call);
         within::<E, _>(ANSWER_TIME, answer).await.is_some()
     }
 

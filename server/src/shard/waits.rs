@@ -42,7 +42,7 @@ pub(super) struct Waits {
     by_number: BTreeMap<WaitName, Registered>,
     generation: u64,
     /// The waits that were sent again while this node led.
-    pub(super) resent: BTreeMap<WaitName, Resent>,
+    resent: BTreeMap<WaitName, Resent>,
 }
 
 /// The latest copy of a waiting acquire.
@@ -61,6 +61,14 @@ struct Registered {
 }
 
 impl Waits {
+    pub(super) fn note_resent(&mut self, wait: WaitName, resent: Resent) {
+        self.resent.insert(wait, resent);
+    }
+
+    pub(super) fn resent(&self, wait: WaitName) -> Option<Resent> {
+        self.resent.get(&wait).copied()
+    }
+
     /// Whether there are no waiters.
     pub(super) fn is_empty(&self) -> bool {
         self.by_number.is_empty()
