@@ -89,7 +89,7 @@ fn print(result: Result<String, impl Into<Failure>>) -> Exit {
             print!("{text}");
             Exit::Ok
         }
-        Err(Failure { exit, why }) => {
+        Err(Failure { exit, why, .. }) => {
             eprintln!("leaseholdd: {}", why.trim_end());
             exit
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use leasehold_input::show::printable;
 use leasehold_log::{STDERR, STDOUT};
 use rustix::termios::tcgetwinsize;
+use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
 use super::exit::CliError;
 use super::tty;
@@ -101,11 +102,14 @@ impl Table {
     }
 
     fn lines(&self) -> Vec<String> {
-        let len = |cell: &String| cell.chars().count();
+        let len = |cell: &String| cell.width();
         let widest = |column| self.rows.iter().filter_map(|row| row.get(column)).map(len).max();
         let widths: Vec<usize> = (0..self.rows[0].len()).filter_map(widest).collect();
         let line = |row: &Vec<String>| {
-            let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}  "));
+            let pad = |(cell, width): (&String, &usize)| {
+                cell.clone() + &" ".repeat(width - len(cell) + 2)
+            };
+            let cells = row.iter().zip(&widths).map(pad);
             cells.collect::<String>().trim_end().to_owned()
         };
         self.rows.iter().map(line).collect()
@@ -150,7 +154,12 @@ fn room(terminal: impl AsFd) -> (usize, usize) {
 }
 
 fn cut(line: &str, columns: usize) -> String {
-    line.chars().take(columns).collect()
+    let mut used = 0;
+    let fits = |letter: &char| {
+        used += letter.width().unwrap_or(0);
+        used <= columns
+    };
+    line.chars().take_while(fits).collect()
 }
 
 /// The whole terminal at standard output, with text that is replaced as things change.
@@ -206,5 +215,8 @@ mod tests {
         table.row(["jobs/é".to_owned(), "12".to_owned()]);
         table.row(["a\nb".to_owned(), String::new()]);
         assert_eq!(table.lines(), ["KEY       WAITING", "jobs/é    12", r"a\u000ab"]);
+        table.row(["注文/東京証".to_owned(), "3".to_owned()]);
+        assert_eq!(table.lines()[1..], ["jobs/é       12", r"a\u000ab", "注文/東京証  3"]);
+        assert_eq!(cut("注文/東京", 6), "注文/");
     }
 }

@@ -27,7 +27,8 @@ const RETRY_AFTER_MS: u32 = 1_000;
 /// The same, if commands that are not answered yet are in the way, or this node still counts.
 const RETRY_SOON_MS: u32 = 20;
 // A client would take that time for a limit on its rate.
-const _: () = assert!(RETRY_SOON_MS < ErrorReply::REFILL_MS && ErrorReply::REFILL_MS < RETRY_AFTER_MS);
+const _: () =
+    assert!(RETRY_SOON_MS < ErrorReply::REFILL_MS && ErrorReply::REFILL_MS < RETRY_AFTER_MS);
 
 /// See the module.
 #[derive(Debug)]

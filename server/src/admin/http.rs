@@ -1,23 +1,22 @@
 //! Read-only HTTP endpoints for operators: `/metrics`, `/livez`, `/readyz` and `/stopz`. They run on
 //! a thread of their own with a tokio runtime, for which no core ever waits. The number of connections and their idle time are limited.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
-use axum::routing::get;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, MissedTickBehavior, Sleep, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, sleep};
 
 use super::metrics::Metrics;
 use super::render::{self, Recent};
@@ -26,7 +25,7 @@ use crate::rt::clock::OsClock;
 
 /// Maximum number of open connections; further ones are closed at once.
 const CONNECTIONS_MAX: usize = 64;
-/// Time without received data after which a connection is closed.
+/// Time for the headers of the next request.
 const IDLE: Duration = Duration::from_mins(1);
 /// Interval between two samples of the cores' reports.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,13 +64,49 @@ pub fn start(
 async fn serve(listener: TcpListener, shared: Arc<Shared>) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     tokio::spawn(sample(shared.clone()));
-    let router = Router::new()
-        .route("/metrics", get(metrics))
-        .route("/livez", get(livez))
-        .route("/readyz", get(readyz))
-        .route("/stopz", get(stopz))
-        .with_state(shared);
-    axum::serve(Limited { listener, open: Arc::new(()) }, router).await
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+        if connections.len() < CONNECTIONS_MAX {
+            connections.spawn(connection(shared.clone(), stream));
+        }
+    }
+}
+
+async fn connection(shared: Arc<Shared>, stream: TcpStream) {
+    let service = service_fn(|request| {
+        ready(Ok::<_, Infallible>(respond(&shared, request.method(), request.uri().path())))
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE);
+    // Probes drop their connections at any time.
+    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+}
+
+fn respond(shared: &Shared, method: &Method, path: &str) -> Response<String> {
+    let mut media = "text/plain; charset=utf-8";
+    let (status, text) = match path {
+        _ if !matches!(*method, Method::GET | Method::HEAD) => {
+            (StatusCode::METHOD_NOT_ALLOWED, String::new())
+        }
+        "/metrics" => {
+            media = "text/plain; version=0.0.4; charset=utf-8";
+            (StatusCode::OK, render::page(&shared.metrics, &recent(shared), &shared.data_dir))
+        }
+        // A process whose executors make no progress is ended by the watchdog (`watchdog-ms`).
+        "/livez" => (StatusCode::OK, "ok\n".to_owned()),
+        "/readyz" => readyz(shared),
+        "/stopz" => stopz(shared),
+        _ => (StatusCode::NOT_FOUND, String::new()),
+    };
+    let mut response = Response::new(text);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    response
 }
 
 async fn sample(shared: Arc<Shared>) {
@@ -91,18 +126,7 @@ fn recent(shared: &Shared) -> std::sync::MutexGuard<'_, Recent> {
     shared.recent.lock().expect("one thread uses it, and a panic ends that")
 }
 
-async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
-    let page = render::page(&shared.metrics, &recent(&shared), &shared.data_dir);
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page)
-}
-
-/// A process that answers is alive: one whose executors make no progress is ended by the watchdog
-/// (`watchdog-ms`).
-async fn livez() -> &'static str {
-    "ok\n"
-}
-
-async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
+fn readyz(shared: &Shared) -> (StatusCode, String) {
     let health = shared.metrics.health();
     let reasons = health.unready();
     if reasons.is_empty() {
@@ -113,7 +137,7 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
 }
 
 /// Answers whether the other nodes would keep the quorum if this one stopped.
-async fn stopz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
+fn stopz(shared: &Shared) -> (StatusCode, String) {
     let health = shared.metrics.health();
     let Err(why) = health.may_stop(OsClock.now()) else {
         return (StatusCode::OK, "may stop\n".to_owned());
@@ -122,74 +146,6 @@ async fn stopz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
     let problems = published.iter().flat_map(|published| &published.diagnosis.reply.problems);
     let first = format!("the quorum needs this node\n{why}\n");
     (StatusCode::SERVICE_UNAVAILABLE, problems.fold(first, |text, it| text + &it.text + "\n"))
-}
-
-/// Accepts at most `CONNECTIONS_MAX` connections at a time. Every open connection holds a clone of
-/// `open`, whose reference count therefore tells their number.
-struct Limited {
-    listener: tokio::net::TcpListener,
-    open: Arc<()>,
-}
-
-impl axum::serve::Listener for Limited {
-    type Io = Connection;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        loop {
-            match self.listener.accept().await {
-                Ok((stream, address)) if Arc::strong_count(&self.open) <= CONNECTIONS_MAX => {
-                    let idle = Box::pin(sleep(IDLE));
-                    return (Connection { stream, idle, _open: self.open.clone() }, address);
-                }
-                Ok(_) => {}
-                Err(_) => sleep(ACCEPT_PAUSE).await,
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
-/// A stream whose reads fail after nothing was received for `IDLE`.
-struct Connection {
-    stream: TcpStream,
-    idle: Pin<Box<Sleep>>,
-    _open: Arc<()>,
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if let Poll::Ready(result) = Pin::new(&mut self.stream).poll_read(cx, buf) {
-            self.idle.as_mut().reset(Instant::now() + IDLE);
-            return Poll::Ready(result);
-        }
-        self.idle.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
 }
 
 #[cfg(test)]

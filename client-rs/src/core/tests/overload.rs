@@ -200,9 +200,8 @@ fn a_refusal_ends_the_acquires_whose_limit_has_passed_in_the_queue() {
         flood(&mut rig, 2, 500, Wait::For(ms(10)));
         rig.advance(ms(20));
         rig.sent = ahead;
-        let refusal = |_: &Sent| {
-            Reply::Error(ErrorReply { retry_after_ms, ..ErrorReply::new(code, text) })
-        };
+        let refusal =
+            |_: &Sent| Reply::Error(ErrorReply { retry_after_ms, ..ErrorReply::new(code, text) });
         for _ in 0..2 {
             serve(&mut rig, usize::MAX, refusal);
         }

@@ -18,7 +18,6 @@ use super::directory::Directory;
 use super::{CA, CLIENTS, OPERATOR, PERMISSIONS, edit, policy, revocations, revoke};
 use crate::cli::Failure;
 use crate::cli::cert::{Certificate, Ledger, Revoked};
-use crate::exit::Exit;
 
 /// Names the policy in messages, where others name a file.
 pub(super) const POLICY: &str = "the cluster's policy";
@@ -114,7 +113,9 @@ impl Applying {
         let must_apply = self.apply || is_carried;
         let mut policy = match self.call.fetch(dir) {
             Ok(policy) => policy,
-            Err(error) if must_apply || error.is_identity_refused() => return Err(with_no_apply(error).into()),
+            Err(error) if must_apply || error.is_identity_refused() => {
+                return Err(with_no_apply(error).into());
+            }
             Err(CallError { why, .. }) => {
                 dir.warning = Some(format!(
                     "only the files were changed; if the cluster has an access policy, it ignores \

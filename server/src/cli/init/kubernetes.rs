@@ -13,8 +13,8 @@ use sha2::{Digest as _, Sha256};
 use super::client::{self, Credential};
 use super::directory::{Directory, entries};
 use super::node::Node;
-use super::nodes::{self, CONFIG_DIR, Host};
-use super::{CA, CLIENTS, CONFIG, Place, Storage, at, edit};
+use super::nodes::{CONFIG_DIR, Host};
+use super::{CA, CLIENTS, Place, Storage, at};
 use crate::cli::{cert, hex};
 use crate::config::HostPort;
 

@@ -11,7 +11,6 @@ use super::policy::{self, Newer};
 use super::{CA, PERMISSIONS, Place, revocations, revoke};
 use crate::cli::Failure;
 use crate::cli::cert::CRL;
-use crate::exit::Exit;
 use crate::policy::revived_serial;
 
 /// Shows every difference, also those that would be refused, and changes nothing.
