@@ -23,7 +23,7 @@ WITH_S3 = --features leasehold-system/s3
 # $(call tier,NAME) runs the tests that are marked `#[ignore = "NAME"]`.
 tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tier", "$(1)"]'
 # $(call announce,FILE,MINUTES) warns of a long build, unless an earlier one has left the file.
-announce = @[ -e $(1) ] || echo 'The first build takes about $(2) minutes on two slow cores. Later ones reuse it.'
+announce = @[ -e $(1) ] || echo 'The first build takes about $(2) minutes on two cores. Later ones reuse it.'
 
 # Only targets with a slash in their name are files.
 .PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' Makefile)
@@ -42,7 +42,7 @@ help-all:
 # With an example among its targets, cargo gives the dependencies the features that the tests need. So
 # `make test` compiles none of them again.
 DEMO = $(BUILD) --example demo --bin leaseholdd
-ANNOUNCE_DEMO = $(call announce,target/debug/leaseholdd,6)
+ANNOUNCE_DEMO = $(call announce,target/debug/leaseholdd,3)
 
 demo: ## Builds the server, and shows in under 30 s what it does, on a real three-node cluster.
 	$(ANNOUNCE_DEMO)
@@ -261,7 +261,13 @@ bench-c:
 	$(call c-program,bench-holders,bench/src/network/takeover/holders.c)
 	$(call c-program,bench-gateway,-DTTL_MS=15000 -DLOCK_DELAY_MS=0 client-c/examples/gateway.c)
 
-figures: bench-programs ## Measures all tables of the benchmark page anew, or ONLY=TEXT; needs root, protoc and `make peers`.
+interfaces: interface-programs ## Times every feature through every interface beside etcd, with ARGS; needs `make peers`, Python, Maven and Go.
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench interfaces --json target/interfaces.json $(ARGS)
+
+interface-programs: bench-programs
+	bench/interfaces/build.sh target/interfaces
+
+figures: interface-programs ## Measures all tables of the benchmark page anew, or ONLY=TEXT; needs root, protoc and `make peers`.
 	BENCH=target/release/bench $(MAKE) shipped
 	PATH="$(abspath $(PEERS))/bin:$$PATH" LEASEHOLD_BIN_DIR=$(CURDIR)/target/nodes bench/figures.sh $(ONLY)
 

@@ -13,9 +13,9 @@ failed=()
 for command in "${commands[@]}"; do
     echo "== bench $command"
     read -r -a arguments <<<"$command"
-    # Only the comparison uses this machine's disk. Elsewhere, its stalls would hide what a table is meant to show.
+    # Only the comparisons use this machine's disk. Elsewhere, its stalls would hide what a table is meant to show.
     directory=/dev/shm
-    if [ "${arguments[0]}" = compare ]; then directory=${TMPDIR:-/tmp}; fi
+    if [[ ${arguments[0]} =~ ^(compare|interfaces)$ ]]; then directory=${TMPDIR:-/tmp}; fi
     TMPDIR=$directory target/release/bench --page $page "${arguments[@]}" || failed+=("$command")
 done
 

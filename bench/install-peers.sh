@@ -17,10 +17,11 @@ micromamba create -q -y -p "$PWD/conda" -c conda-forge redis-server
 
 # etcd's packages lag behind. `go install` refuses its module, which has replace directives.
 mkdir -p etcd && echo 'module peers' >etcd/go.mod
-go -C etcd get go.etcd.io/etcd/server/v3@latest
+go -C etcd get go.etcd.io/etcd/{server,etcdctl}/v3@latest
 CGO_ENABLED=0 go -C etcd build -o etcd go.etcd.io/etcd/server/v3
+CGO_ENABLED=0 go -C etcd build -o etcdctl go.etcd.io/etcd/etcdctl/v3
 
-ln -sf "$PWD"/{etcd/etcd,debian/usr/share/zookeeper/bin/zkServer.sh,conda/bin/redis-server} bin
+ln -sf "$PWD"/{etcd/etcd{,ctl},debian/usr/share/zookeeper/bin/zkServer.sh,conda/bin/redis-server} bin
 # zkServer.sh reads this file. The first jar must come before the system's, which the second one names.
 jars=$PWD/debian/usr/share/java
 printf 'JAVA=java\nZOO_LOG_DIR=.\nCLASSPATH=%q\n' "$jars/zookeeper-jute.jar:$jars/zookeeper.jar" >bin/zkEnv.sh

@@ -7,6 +7,8 @@ pub mod compare;
 pub mod costs;
 pub mod failover;
 pub mod growth;
+#[cfg(feature = "peers")]
+pub mod interfaces;
 pub mod load;
 pub mod neighbours;
 pub mod network;

@@ -84,7 +84,7 @@ lint: LIBRARY := /dev/null
 lint: jdk
 	$(STAGE)
 	$(MAVEN) --quiet -Plint --file adapters test-compile
-	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!.' ':/!*/golden/*')
+	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!.' ':/!*/golden/*' ':/!*/etcd/*')
 	for directory in $$(dirname $$programs | sort -u); do
 		$(JAVAC) -Xlint:all -Werror -cp "$$stage/classes" -d "$$stage/programs" $$directory/*.java
 	done

@@ -63,6 +63,21 @@ impl Keys {
         self.path.join(name)
     }
 
+    /// Returns the certificate and the key of any other server on 127.0.0.1, such as a gateway.
+    pub fn of_server(&self) -> io::Result<[PathBuf; 2]> {
+        let files = ["gateway.pem", "gateway-key.pem"].map(|name| self.path(name));
+        if !files[0].exists() {
+            self.make(&["create-gateway", "127.0.0.1", "localhost"])?;
+        }
+        Ok(files)
+    }
+
+    /// Returns the texts of the CA, and of the client's certificate and key.
+    pub fn texts(&self) -> io::Result<[String; 3]> {
+        let [ca, cert, key] = self.variables().map(|(_, path)| std::fs::read_to_string(path));
+        Ok([ca?, cert?, key?])
+    }
+
     /// The flags of a node.
     pub fn flags(&self) -> Vec<String> {
         let files = [("ca", "ca.pem"), ("cert", "node.pem"), ("key", "node-key.pem")];

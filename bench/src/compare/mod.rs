@@ -7,7 +7,7 @@
 mod attempts;
 mod case;
 #[cfg(feature = "peers")]
-mod grpc;
+pub(crate) mod grpc;
 #[cfg(feature = "peers")]
 pub(crate) mod peers;
 mod tables;
@@ -61,6 +61,10 @@ pub struct Options {
     #[arg(long, default_value_t = 1)]
     #[serde(default)]
     attempts: u8,
+    /// Encrypt all connections of every system, and let clients show certificates.
+    #[arg(long)]
+    #[serde(default)]
+    pub tls: bool,
     /// Print each system's speed relative to Leasehold, instead of the measured figures.
     #[arg(long)]
     ratios: bool,
@@ -200,6 +204,9 @@ impl System {
         disks: Option<&Disks>,
     ) -> io::Result<Box<dyn Running>> {
         let (spec, client) = match self {
+            Self::Bare | Self::Probe if spec.keys.is_some() => {
+                return Err(io::Error::other(format!("{} has no TLS", self.name())));
+            }
             Self::Library | Self::Baseline => (spec, Client::Library),
             Self::OneThread => (spec, Client::OneThread),
             Self::C => (spec, Client::C),
@@ -213,7 +220,7 @@ impl System {
             #[cfg(feature = "peers")]
             Self::Grpc => return grpc::start(spec),
             #[cfg(feature = "peers")]
-            peer => return peers::start(peer, disks),
+            peer => return peers::start(peer, disks, spec.keys.as_ref()),
             #[cfg(not(feature = "peers"))]
             _ => return Err(io::ErrorKind::Unsupported.into()),
         };

@@ -26,7 +26,7 @@ pub(crate) fn command(address: &str, plan: Plan, keys: Keys, style: &str) -> io:
 }
 
 pub(super) fn run(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Outcome> {
-    let mut program = Process::spawn(command(&target.leader.to_string(), plan, keys, style)?)?;
+    let mut program = Process::spawn(command(&target.address, plan, keys, style)?)?;
     let output = BufReader::new(program.child().stdout.take().expect("it is piped"));
     let mut numbers = output.lines().map(|line| line?.parse::<u64>().map_err(io::Error::other));
 

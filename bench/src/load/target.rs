@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use leasehold::Config;
 use leasehold_harness::cluster::{Cluster, PATIENCE};
+use leasehold_harness::keys;
 
 use super::tasks::{Keys, Threads};
 use super::{Outcome, Plan, c, library, run_bare};
@@ -29,6 +30,8 @@ pub enum Client {
 pub struct Target {
     /// The leader's address for clients.
     pub leader: SocketAddr,
+    /// The same for the C library, with its settings.
+    pub address: String,
     /// The configuration of the Rust library.
     pub config: Config,
     /// The nodes' process ids, the leader's first.
@@ -39,9 +42,12 @@ impl Target {
     /// Waits until a cluster has a leader.
     pub fn of(cluster: &Cluster) -> io::Result<Self> {
         let leader = cluster.wait_leader(0, PATIENCE)?;
-        let ids = [leader].into_iter().chain(cluster.ids().filter(|id| *id != leader));
+        let ids = [leader].into_iter().chain(cluster.ids().filter(move |id| *id != leader));
+        let leader = cluster.addresses(leader).client;
+        let settings = cluster.keys().map(keys::Keys::address_settings).unwrap_or_default();
         Ok(Self {
-            leader: cluster.addresses(leader).client,
+            leader,
+            address: format!("{leader}{settings}"),
             config: cluster.client_config(),
             nodes: ids.filter_map(|id| cluster.pid(id)).collect(),
         })

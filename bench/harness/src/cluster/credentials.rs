@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Cluster;
 use crate::command::Run as _;
+use crate::keys::Keys;
 
 /// The secret of every cluster started here. It can be public, because these clusters listen on
 /// this machine only.
@@ -24,6 +25,11 @@ impl Cluster {
     /// Returns the path of the file with the cluster secret.
     pub fn secret_file(&self) -> PathBuf {
         self.path.join("secret")
+    }
+
+    /// Returns its certificates, if it is encrypted.
+    pub const fn keys(&self) -> Option<&Keys> {
+        self.spec.keys.as_ref()
     }
 
     /// Writes the permissions file anew. Nodes read it at SIGHUP.

@@ -8,6 +8,8 @@ use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::instructions::{self, Load};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
+#[cfg(feature = "peers")]
+use leasehold_bench::interfaces;
 use leasehold_bench::{neighbours, scorecard, storage};
 use leasehold_harness::cluster::Spec;
 
@@ -61,6 +63,21 @@ pub(crate) fn run(spec: &Spec, mut options: Options, report: &mut Report) -> io:
         goal(report, run.outcome.errors.is_empty(), &text);
     }
     report.comparison = Some(comparison);
+    Ok(())
+}
+
+#[cfg(feature = "peers")]
+pub(crate) fn run_interfaces(options: &interfaces::Options, report: &mut Report) -> io::Result<()> {
+    System::Etcd.version().map_err(io::Error::other)?;
+    let cells = interfaces::run(options)?;
+    let table = if options.short { interfaces::tables::short } else { interfaces::tables::long };
+    show(report, &table(&cells));
+    show(report, &format!("Versions: {}.\n", System::versions(&[System::Library, System::Etcd])));
+    for cell in &cells {
+        let is_as_fast = cell.lead().is_none_or(|lead| lead >= 1.0);
+        goal(report, is_as_fast, &format!("{} is as fast as etcd", cell.name()));
+    }
+    report.interfaces = cells;
     Ok(())
 }
 

@@ -167,6 +167,10 @@ enum Command {
     /// Compare Leasehold with etcd, `ZooKeeper` and Redis, as far as they are installed, and with
     /// the limit probe, which replicates and syncs but does nothing else.
     Compare(Options),
+    /// Time every feature through every interface on a secured cluster, beside etcd's client for that
+    /// language. Exits with 1 if one is slower than etcd's.
+    #[cfg(feature = "peers")]
+    Interfaces(leasehold_bench::interfaces::Options),
     /// Measure latency with the data in memory, on the local disk and on models of network disks, beside
     /// etcd and the limit probe. The models need root and FUSE.
     Storage(storage::Options),
@@ -248,6 +252,8 @@ enum Command {
 struct Report {
     loads: Vec<Load>,
     comparison: Option<Comparison>,
+    #[cfg(feature = "peers")]
+    interfaces: Vec<leasehold_bench::interfaces::tables::Cell>,
     scorecard: Option<scorecard::Scorecard>,
     storage: Option<storage::Results>,
     renewals: Vec<Series<renewals::Renewal>>,
@@ -368,7 +374,11 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             };
             loads::run_watch(cli, plan, tls, report)
         }
-        Command::Compare(ref options) => compare::run(&spec(cli, false)?, options.clone(), report),
+        Command::Compare(ref options) => {
+            compare::run(&spec(cli, options.tls)?, options.clone(), report)
+        }
+        #[cfg(feature = "peers")]
+        Command::Interfaces(ref options) => compare::run_interfaces(options, report),
         Command::Storage(ref options) => {
             compare::run_storage(&spec(cli, false)?, options.clone(), report)
         }

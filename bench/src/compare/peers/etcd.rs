@@ -1,22 +1,26 @@
 //! etcd: three nodes, and two ways to lock. The fastest is one transaction that creates the key if it
 //! is absent. Its lock service adds a queue, and runs the recipe of ordered keys inside the server.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp};
+use etcd_client::{
+    Client, Compare, CompareOp, ConnectOptions, LockOptions, PutOptions, TlsOptions, Txn, TxnOp,
+};
 use tempfile::TempDir;
 
-use super::{Running, command, leader_first, spawn, wait_ready};
+use super::{Running, command, encrypted_addresses, leader_first, spawn, wait_ready};
 use crate::compare::Nodes;
+use crate::compare::grpc::client_tls;
 use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use crate::storage::Disks;
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process::Process;
-use leasehold_harness::{http, ports, runtime};
+use leasehold_harness::{http, keys, ports, runtime};
 
 pub(crate) const PROGRAM: &str = "etcd";
 
@@ -24,27 +28,79 @@ pub(crate) const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 /// TTL of the leases, in seconds. No run lasts that long, so nothing renews them.
 const TTL_S: i64 = 86_400;
 
-struct Etcd {
+pub(crate) struct Etcd {
     lock_service: bool,
+    /// With the address for each node's encrypted connections.
+    tls: Option<(TlsOptions, BTreeMap<SocketAddr, SocketAddr>)>,
     // The processes end before their directory is deleted.
     nodes: Vec<(SocketAddr, Process)>,
     _dir: TempDir,
 }
 
-pub(super) fn start(lock_service: bool, disks: Option<&Disks>) -> io::Result<Box<dyn Running>> {
-    let dir = tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?;
-    let mut taken = Vec::new();
-    let mut addresses = || Ok::<_, io::Error>((ports::free(&mut taken)?, ports::free(&mut taken)?));
-    let nodes: Vec<(SocketAddr, SocketAddr)> =
-        (0..3).map(|_| addresses()).collect::<io::Result<_>>()?;
-    let mut processes = Vec::new();
-    for (id, (client, _)) in nodes.iter().enumerate() {
-        let node = disks.map_or_else(|| dir.path().join(format!("node{id}")), |it| it.dir(id));
-        std::fs::create_dir_all(&node)?;
-        processes.push((*client, start_node(&nodes, id, &node, &[])?));
+impl Etcd {
+    pub(crate) fn start(
+        lock_service: bool,
+        disks: Option<&Disks>,
+        keys: Option<&keys::Keys>,
+    ) -> io::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?;
+        let mut taken = Vec::new();
+        let mut addresses =
+            || Ok::<_, io::Error>((ports::free(&mut taken)?, ports::free(&mut taken)?));
+        let nodes: Vec<(SocketAddr, SocketAddr)> =
+            (0..3).map(|_| addresses()).collect::<io::Result<_>>()?;
+        let plain: Vec<_> = nodes.iter().map(|(client, _)| *client).collect();
+        let encrypted = encrypted_addresses(&plain, &mut taken)?;
+        let mut processes = Vec::new();
+        for (id, client) in plain.iter().enumerate() {
+            let node = disks.map_or_else(|| dir.path().join(format!("node{id}")), |it| it.dir(id));
+            std::fs::create_dir_all(&node)?;
+            let flags =
+                keys.map(|keys| tls_flags(&nodes, id, encrypted[client], keys)).transpose()?;
+            processes.push((*client, start_node(&nodes, id, &node, &flags.unwrap_or_default())?));
+        }
+        wait_ready(PROGRAM, || plain.iter().all(|client| is_healthy(*client)))?;
+        let tls = keys.map(client_tls).transpose()?.map(|tls| (tls, encrypted));
+        Ok(Self { lock_service, tls, nodes: processes, _dir: dir })
     }
-    wait_ready(PROGRAM, || nodes.iter().all(|(client, _)| is_healthy(*client)))?;
-    Ok(Box::new(Etcd { lock_service, nodes: processes, _dir: dir }))
+
+    /// Returns the leader's address for `connect`.
+    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+        let leader = self.nodes()?.leader;
+        Ok(self.tls.as_ref().map_or(leader, |(_, encrypted)| encrypted[&leader]))
+    }
+
+    pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Client, String> {
+        let options = self.tls.as_ref().map(|(tls, _)| ConnectOptions::new().with_tls(tls.clone()));
+        Client::connect([address.to_string()], options).await.map_err(name)
+    }
+}
+
+/// Returns flags that replace those of `start_node`. The nodes make their certificates for each other.
+fn tls_flags(
+    nodes: &[(SocketAddr, SocketAddr)],
+    id: usize,
+    encrypted: SocketAddr,
+    keys: &keys::Keys,
+) -> io::Result<Vec<String>> {
+    let ((plain, peer), [cert, key]) = (nodes[id], keys.of_server()?);
+    Ok(vec![
+        format!("--listen-client-urls=http://{plain},https://{encrypted}"),
+        format!("--listen-peer-urls=https://{peer}"),
+        format!("--initial-advertise-peer-urls=https://{peer}"),
+        format!("--initial-cluster={}", members(nodes, "https")),
+        format!("--cert-file={}", cert.display()),
+        format!("--key-file={}", key.display()),
+        format!("--trusted-ca-file={}", keys.path("ca.pem").display()),
+        "--client-cert-auth".to_owned(),
+        "--peer-auto-tls".to_owned(),
+    ])
+}
+
+fn members(nodes: &[(SocketAddr, SocketAddr)], scheme: &str) -> String {
+    let members =
+        nodes.iter().enumerate().map(|(id, (_, peer))| format!("n{id}={scheme}://{peer}"));
+    members.collect::<Vec<_>>().join(",")
 }
 
 /// Starts one of `nodes`, which are addresses for clients and for peers. Its data is in `dir/data`.
@@ -54,8 +110,6 @@ pub(crate) fn start_node(
     dir: &Path,
     flags: &[String],
 ) -> io::Result<Process> {
-    let members: Vec<String> =
-        nodes.iter().enumerate().map(|(id, (_, peer))| format!("n{id}=http://{peer}")).collect();
     let (client, peer) = nodes[id];
     let mut command = command(PROGRAM)?;
     command.arg(format!("--name=n{id}")).arg("--data-dir=data");
@@ -63,7 +117,7 @@ pub(crate) fn start_node(
     command.arg(format!("--advertise-client-urls=http://{client}"));
     command.arg(format!("--listen-peer-urls=http://{peer}"));
     command.arg(format!("--initial-advertise-peer-urls=http://{peer}"));
-    command.arg(format!("--initial-cluster={}", members.join(","))).args(flags);
+    command.arg(format!("--initial-cluster={}", members(nodes, "http"))).args(flags);
     spawn(command, dir)
 }
 
@@ -90,10 +144,9 @@ impl Running for Etcd {
     }
 
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
-        let Nodes { leader, pids, .. } = self.nodes()?;
+        let (pids, leader) = (self.nodes()?.pids, self.address()?);
         tasks::run(plan, keys, Threads::PerCore, &pids, async || {
-            let client = Client::connect([leader.to_string()], None).await.map_err(name)?;
-            Owner::new(client, self.lock_service).await
+            Owner::new(self.connect(leader).await?, self.lock_service).await
         })
     }
 }

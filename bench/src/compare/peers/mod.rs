@@ -7,6 +7,7 @@ pub(crate) mod etcd;
 mod redis;
 pub(crate) mod zookeeper;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,8 @@ use std::time::Duration;
 use super::{Running, System};
 use crate::storage::Disks;
 use leasehold_harness::clock::Deadline;
+use leasehold_harness::keys::Keys;
+use leasehold_harness::ports;
 use leasehold_harness::process::{POLL, Process};
 
 /// Time limit for the start of a system.
@@ -38,12 +41,18 @@ pub(super) fn version(system: System) -> Result<String, String> {
     Ok(format!("{name} {version}"))
 }
 
-/// Starts a system.
-pub(super) fn start(system: System, disks: Option<&Disks>) -> io::Result<Box<dyn Running>> {
+/// Starts a system. With keys, all its connections are encrypted, and clients show a certificate.
+pub(super) fn start(
+    system: System,
+    disks: Option<&Disks>,
+    keys: Option<&Keys>,
+) -> io::Result<Box<dyn Running>> {
     match system {
-        System::Etcd | System::EtcdLock => etcd::start(system == System::EtcdLock, disks),
-        System::ZooKeeper => zookeeper::start(),
-        _ => redis::start(),
+        System::Etcd | System::EtcdLock => {
+            Ok(Box::new(etcd::Etcd::start(system == System::EtcdLock, disks, keys)?))
+        }
+        System::ZooKeeper => zookeeper::start(keys),
+        _ => redis::start(keys),
     }
 }
 
@@ -56,7 +65,7 @@ fn find(program: &str) -> Option<PathBuf> {
 }
 
 /// Returns the command that starts a program which `find` has found before.
-fn command(program: &str) -> io::Result<Command> {
+pub(crate) fn command(program: &str) -> io::Result<Command> {
     let path = find(program).ok_or_else(|| io::Error::other(format!("{program} is gone")))?;
     Ok(Command::new(path))
 }
@@ -79,6 +88,15 @@ fn leader_first(
     let mut pids: Vec<u32> = nodes.iter().map(|(_, process)| process.pid()).collect();
     pids.swap(0, leader);
     Ok((nodes[leader].0, pids))
+}
+
+/// Returns an address for encrypted connections beside each plain one, over which the node is only asked
+/// for its state.
+fn encrypted_addresses(
+    plain: &[SocketAddr],
+    taken: &mut Vec<u16>,
+) -> io::Result<BTreeMap<SocketAddr, SocketAddr>> {
+    plain.iter().map(|plain| Ok((*plain, ports::free(taken)?))).collect()
 }
 
 /// Waits until a system says that it is ready.

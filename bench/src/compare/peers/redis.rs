@@ -2,18 +2,18 @@
 //! Locks with Redis". It has no queue: others would try again after a while, so nothing competes.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::sync::LazyLock;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Client, Script};
+use redis::{Client, ClientTlsConfig, Script, TlsCertificates};
 use tempfile::TempDir;
 
 use super::{Running, command, spawn, wait_ready};
 use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use leasehold_harness::process::Process;
-use leasehold_harness::{ports, random};
+use leasehold_harness::{keys, ports, random};
 
 pub(super) const PROGRAM: &str = "redis-server";
 
@@ -29,28 +29,47 @@ static RELEASE: LazyLock<Script> = LazyLock::new(|| {
 });
 
 struct Redis {
-    addr: SocketAddr,
+    client: Client,
     // The process ends before its directory is deleted.
     process: Process,
     _dir: TempDir,
 }
 
-pub(super) fn start() -> io::Result<Box<dyn Running>> {
+pub(super) fn start(keys: Option<&keys::Keys>) -> io::Result<Box<dyn Running>> {
     let dir = tempfile::Builder::new().prefix("leasehold-redis-").tempdir()?;
     let addr = ports::free(&mut Vec::new())?;
     let mut command = command(PROGRAM)?;
     command.args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()]);
     command.args(["--save", "", "--appendonly", "no"]);
+    let client = if let Some(keys) = keys {
+        let ([cert, key], ca) = (keys.of_server()?, keys.path("ca.pem"));
+        command.args(["--port", "0", "--tls-port", &addr.port().to_string()]);
+        command
+            .arg("--tls-cert-file")
+            .arg(cert)
+            .arg("--tls-key-file")
+            .arg(key)
+            .arg("--tls-ca-cert-file")
+            .arg(ca);
+        let [ca, client_cert, client_key] = keys.texts()?.map(String::into_bytes);
+        let client_tls = Some(ClientTlsConfig { client_cert, client_key });
+        Client::build_with_tls(
+            format!("rediss://{addr}"),
+            TlsCertificates { client_tls, root_cert: Some(ca) },
+        )
+    } else {
+        Client::open(format!("redis://{addr}"))
+    };
+    let client = client.map_err(io::Error::other)?;
     let process = spawn(command, dir.path())?;
     wait_ready(PROGRAM, || TcpStream::connect(addr).is_ok())?;
-    Ok(Box::new(Redis { addr, process, _dir: dir }))
+    Ok(Box::new(Redis { client, process, _dir: dir }))
 }
 
 impl Running for Redis {
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
-        let client = Client::open(format!("redis://{}", self.addr)).map_err(io::Error::other)?;
         tasks::run(plan, keys, Threads::PerCore, &[self.process.pid()], async || {
-            let connection = client.get_multiplexed_async_connection().await;
+            let connection = self.client.get_multiplexed_async_connection().await;
             connection.map(Owner).map_err(|error| error.to_string())
         })
     }

@@ -2,6 +2,7 @@
 //! "Recipes and Solutions": an ephemeral sequential node for each, which waits for the end of the one
 //! before it.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -9,14 +10,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use zookeeper_client::{Acls, Client, CreateMode, Error};
+use zookeeper_client::{Acls, Client, CreateMode, Error, TlsOptions};
 
-use super::{Running, command, leader_first, spawn, wait_ready};
+use super::{Running, command, encrypted_addresses, leader_first, spawn, wait_ready};
 use crate::compare::Case;
 use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
-use leasehold_harness::ports;
 use leasehold_harness::process::Process;
+use leasehold_harness::{keys, ports};
 
 pub(super) const PROGRAM: &str = "zkServer.sh";
 
@@ -30,16 +31,21 @@ maxClientCnxns=0
 admin.enableServer=false
 ";
 
-/// Java compiles the servers while they run. They get a load for this long before they are measured.
-const WARM_UP_MS: u64 = 8_000;
+/// Java compiles the servers while they run. So they get loads of this length before they are measured, until
+/// `STEADY_RUNS` in a row have raised the best rate by less than `STEADY_GAIN`.
+const WARM_UP_MS: u64 = 3_000;
+const STEADY_RUNS: usize = 4;
+const STEADY_GAIN: f64 = 1.03;
 
 struct ZooKeeper {
+    /// With the address for each node's encrypted connections.
+    tls: Option<(TlsOptions, BTreeMap<SocketAddr, SocketAddr>)>,
     // The processes end before their directory is deleted.
     nodes: Vec<(SocketAddr, Process)>,
     _dir: TempDir,
 }
 
-pub(super) fn start() -> io::Result<Box<dyn Running>> {
+pub(super) fn start(keys: Option<&keys::Keys>) -> io::Result<Box<dyn Running>> {
     let dir = tempfile::Builder::new().prefix("leasehold-zookeeper-").tempdir()?;
     let mut taken = Vec::new();
     let mut config = CONFIG.to_owned();
@@ -49,17 +55,52 @@ pub(super) fn start() -> io::Result<Box<dyn Running>> {
         let (peer, election) = (ports::free(&mut taken)?, ports::free(&mut taken)?);
         writeln!(config, "server.{id}={peer}:{}", election.port()).map_err(io::Error::other)?;
     }
+    let encrypted = encrypted_addresses(&clients, &mut taken)?;
     let mut processes = Vec::new();
     for (index, client) in clients.iter().enumerate() {
         let node = dir.path().join(format!("node{index}"));
+        let tls = keys.map(|keys| tls_config(keys, encrypted[client])).transpose()?;
+        let config = config.clone() + &tls.unwrap_or_default();
         processes.push((*client, start_node(&config, index, *client, &node)?));
     }
     wait_ready("ZooKeeper", || {
         clients.iter().all(|client| says(*client, "Mode:").unwrap_or(false))
     })?;
-    let zookeeper = ZooKeeper { nodes: processes, _dir: dir };
-    zookeeper.run(Keys::Distinct, Case::FewConnections.plan(WARM_UP_MS))?;
+    let tls = keys.map(client_tls).transpose()?.map(|tls| (tls, encrypted));
+    let zookeeper = ZooKeeper { tls, nodes: processes, _dir: dir };
+    let (mut best, mut steady) = (0.0, 0);
+    while steady < STEADY_RUNS {
+        let rate = zookeeper.run(Keys::Distinct, Case::FewConnections.plan(WARM_UP_MS))?.ops_per_s;
+        steady = if rate > STEADY_GAIN * best { 0 } else { steady + 1 };
+        best = rate.max(best);
+        eprintln!("    warming up: {rate:.0} operations/s");
+    }
     Ok(Box::new(zookeeper))
+}
+
+/// The nodes' certificate is only for servers, so they show none when they connect to each other.
+fn tls_config(keys: &keys::Keys, encrypted: SocketAddr) -> io::Result<String> {
+    let ([cert, key], both) = (keys.of_server()?, keys.path("zookeeper.pem"));
+    std::fs::write(&both, [std::fs::read(key)?, std::fs::read(cert)?].concat())?;
+    let stores = ["ssl", "ssl.quorum"].map(|link| {
+        let (both, ca) = (both.display(), keys.path("ca.pem"));
+        format!("{link}.keyStore.location={both}\n{link}.trustStore.location={}\n", ca.display())
+    });
+    Ok(format!(
+        "{}secureClientPort={}\nsecureClientPortAddress={}\nsslQuorum=true\nssl.quorum.clientAuth=none\n\
+         serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n",
+        stores.concat(),
+        encrypted.port(),
+        encrypted.ip()
+    ))
+}
+
+fn client_tls(keys: &keys::Keys) -> io::Result<TlsOptions> {
+    let [ca, cert, key] = keys.texts()?;
+    TlsOptions::new()
+        .with_pem_ca(&ca)
+        .and_then(|tls| tls.with_pem_identity(&cert, &key))
+        .map_err(io::Error::other)
 }
 
 /// Starts a node in the directory `node`.
@@ -98,7 +139,15 @@ impl Running for ZooKeeper {
         let leads = |addr| says(addr, "Mode: leader").unwrap_or(false);
         let (leader, nodes) = leader_first(&self.nodes, leads)?;
         tasks::run(plan, keys, Threads::PerCore, &nodes, async || {
-            let client = Client::connect(&leader.to_string()).await;
+            let client = match &self.tls {
+                Some((tls, encrypted)) => {
+                    Client::connector()
+                        .with_tls(tls.clone())
+                        .secure_connect(&encrypted[&leader].to_string())
+                        .await
+                }
+                None => Client::connect(&leader.to_string()).await,
+            };
             client.map(|client| Owner(client, keys)).map_err(|error| error.to_string())
         })
     }

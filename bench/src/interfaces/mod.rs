@@ -1,0 +1,102 @@
+//! Times every feature through every interface, beside etcd's client for the same language.
+//!
+//! Both systems run throughout, and their clients take turns with each job. The first round warms them up.
+
+mod driver;
+mod etcd;
+mod grpc;
+mod job;
+mod library;
+mod pipe;
+mod stage;
+pub mod tables;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use clap::value_parser;
+use leasehold_harness::process;
+
+use self::driver::{Driver, Fault};
+use self::job::Job;
+use self::stage::{INTERFACES, Stage};
+use self::tables::Cell;
+
+/// What to measure.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// Chooses the sizes.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Multiplies the large sizes, to show how time grows with the work.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
+    scale: u8,
+    /// Number of rounds.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// Only the jobs whose names contain this.
+    #[arg(long, default_value = "")]
+    jobs: String,
+    /// Only Rust, and the interfaces whose names contain this.
+    #[arg(long, default_value = "")]
+    through: String,
+    /// The directory that `bench/interfaces/build.sh` has filled.
+    #[arg(long, default_value = "target/interfaces")]
+    programs: PathBuf,
+    /// Print one row for each job.
+    #[arg(long)]
+    pub short: bool,
+}
+
+/// Returns the cells, in the order of the jobs. Progress goes to standard error.
+pub fn run(options: &Options) -> io::Result<Vec<Cell>> {
+    process::raise_open_files()?;
+    measure(options).map_err(io::Error::other)
+}
+
+fn measure(options: &Options) -> Result<Vec<Cell>, Fault> {
+    let mut jobs = Job::all(options.seed, options.scale.into());
+    jobs.retain(|job| job.to_string().contains(&options.jobs));
+    let is_chosen = |(name, _): &(&str, &str)| *name == "rust" || name.contains(&options.through);
+    let chosen: Vec<_> = INTERFACES.into_iter().filter(is_chosen).collect();
+    let stage = Stage::start(&jobs)?;
+    let mut drivers: Vec<(&str, Box<dyn Driver>)> = Vec::new();
+    for name in chosen.iter().flat_map(|pair| <[&str; 2]>::from(*pair)) {
+        if drivers.iter().all(|(known, _)| *known != name) {
+            match stage.driver(name, &options.programs)? {
+                Some(driver) => drivers.push((name, driver)),
+                None => println!("{name}: skipped, its program is missing: use `make interfaces`"),
+            }
+        }
+    }
+    let (mut cells, mut runs) = (Vec::new(), 0..);
+    for job in jobs {
+        eprintln!("{job}");
+        let mut times: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+        for round in 0..=options.rounds {
+            for (name, driver) in &mut drivers {
+                let step_us =
+                    time_step(driver.as_mut(), &job.for_run(runs.next().unwrap_or_default()));
+                let step_us = step_us.map_err(|fault| format!("{job} through {name}: {fault}"))?;
+                times.entry(name).or_default().extend(step_us.filter(|_| round > 0));
+            }
+            drivers.reverse();
+        }
+        let of = |name| times.get(name).cloned().unwrap_or_default();
+        for (interface, peer) in chosen.iter().copied().filter(|(name, _)| !of(name).is_empty()) {
+            let (ours, rust, etcd) = (of(interface), of("rust"), of(peer));
+            cells.push(Cell { job: job.clone(), interface, ours, rust, etcd });
+        }
+    }
+    Ok(cells)
+}
+
+/// Returns the time of a step, in microseconds, if the whole job was done.
+fn time_step(driver: &mut dyn Driver, job: &Job) -> Result<Option<f64>, Fault> {
+    let Some((took, items)) = driver.run(job)? else { return Ok(None) };
+    if items != job.items() {
+        return Err(format!("it reports {items} items instead of {}", job.items()).into());
+    }
+    Ok(Some(took.as_secs_f64() * 1e6 / job.units() as f64))
+}
