@@ -38,7 +38,7 @@
  *
  * HANDLES are numbers, passed by value. A handle that was closed or released, or that never was
  * one, gets LEASEHOLD_BAD_HANDLE and never crashes, also if another thread closes it at the same
- * time. There is nothing to free. A handle of all zeros is never valid.
+ * time. Only the answer of a call needs freeing. A handle of all zeros is never valid.
  *
  * RESULTS. Functions that return `int` return 0 on success, else one of the codes at the end of
  * this file. They also fill in a leasehold_error, which says whether the request took effect; pass
@@ -77,8 +77,8 @@
  * COSTS. These calls take no mutex, allocate nothing and make no system call, once the calling thread
  * has made any call with a handle: leasehold_remaining_ns, leasehold_progress, leasehold_token,
  * leasehold_floor, leasehold_wanted after its first call for a lock, and leasehold_dispatch with a
- * `timeout_ms` of 0 while there are no events. leasehold_begin, and leasehold_release with a
- * `timeout_ms` of 0, never wait for the network or for a long batch of replies. They allocate, take
+ * `timeout_ms` of 0 while there are no events. leasehold_begin, leasehold_begin_release, and leasehold_release
+ * with a `timeout_ms` of 0 never wait for the network or for a long batch of replies. They allocate, take
  * mutexes that are held briefly, and may make a `send` that does not block and wake the client's thread.
  *
  * FORK. After fork() the parent goes on as before and keeps its locks. In the child every handle
@@ -130,6 +130,8 @@ typedef struct { uint64_t id; } leasehold_lock;
 typedef struct { uint64_t id; } leasehold_watch;
 /* A worker's membership in a partition group. */
 typedef struct { uint64_t id; } leasehold_group;
+/* Any other request that was begun, until you have its answer; see "Calls that do not block". */
+typedef struct { uint64_t id; } leasehold_call;
 
 /* What went wrong. After a success `code` is 0, `applied` is 1 and `text` is empty. */
 typedef struct {
@@ -619,6 +621,102 @@ int leasehold_list(leasehold_client client, const char *prefix, const char *afte
                    uint32_t stale, int64_t timeout_ms, leasehold_key_handler handler, void *context,
                    leasehold_error *error);
 
+/* ---- Calls that do not block ---------------------------------------------------------------- */
+
+/* Each function above that waits for the cluster has a twin here, which sends the request and returns.
+ * Only opening a client has none, and for closing it, close its sessions first:
+ *
+ *     leasehold_begin_release(lock, order, &call, &error);
+ *     ...
+ *     case LEASEHOLD_EVENT_ANSWERED:                      // in your handler; event->user is `order`
+ *         leasehold_call call = {event->source};
+ *         if (leasehold_await_call(call, 0, NULL, &error)) fprintf(stderr, "%s\n", error.text);
+ *
+ * A twin fails at once, and makes no call, if the library refuses the request without asking the
+ * cluster. Otherwise the outcome is reported once: by leasehold_await_call, or else as
+ * LEASEHOLD_EVENT_ANSWERED, whose `user` is the one given here. The time limit is that of
+ * LEASEHOLD_FOREVER. Every call must be ended, by leasehold_await_call or leasehold_call_end. */
+
+/* If this fails, the lock stays as it was. After leasehold_close, only leasehold_release works. */
+int leasehold_begin_release(leasehold_lock lock, void *user, leasehold_call *call,
+                            leasehold_error *error);
+int leasehold_begin_set_value(leasehold_lock lock, const void *value, size_t value_len, void *user,
+                              leasehold_call *call, leasehold_error *error);
+int leasehold_begin_upgrade(leasehold_lock lock, void *user, leasehold_call *call,
+                            leasehold_error *error);
+int leasehold_begin_downgrade(leasehold_lock lock, void *user, leasehold_call *call,
+                              leasehold_error *error);
+int leasehold_begin_renew(leasehold_lock lock, void *user, leasehold_call *call,
+                          leasehold_error *error);
+int leasehold_begin_session_close(leasehold_session session, void *user, leasehold_call *call,
+                                  leasehold_error *error);
+int leasehold_begin_request_release(leasehold_client client, const char *key, uint64_t token,
+                                    const char *reason, int64_t within_ms, void *user,
+                                    leasehold_call *call, leasehold_error *error);
+int leasehold_begin_request_release_to(leasehold_client client, const char *key, uint64_t token,
+                                       const char *successor, const char *reason, int64_t within_ms,
+                                       void *user, leasehold_call *call, leasehold_error *error);
+int leasehold_begin_request_takeover(leasehold_lock lock, const char *reason, int64_t within_ms,
+                                     void *user, leasehold_call *call, leasehold_error *error);
+
+/* The answer has `keys`. A listing is not cut into pages, so `keys_max` is what limits its memory. */
+int leasehold_begin_get(leasehold_client client, const char *key, uint32_t stale, void *user,
+                        leasehold_call *call, leasehold_error *error);
+int leasehold_begin_list(leasehold_client client, const char *prefix, const char *after,
+                         size_t keys_max, uint32_t stale, void *user, leasehold_call *call,
+                         leasehold_error *error);
+
+/* The answer has `ahead` and `waiters`. */
+int leasehold_begin_position(leasehold_lock lock, void *user, leasehold_call *call,
+                             leasehold_error *error);
+
+/* The answer has `grant`. */
+int leasehold_begin_grant_of(leasehold_lock lock, size_t index, void *user, leasehold_call *call,
+                             leasehold_error *error);
+
+/* The answer has `locks`, which have the same `user` as the call. They are yours once you have the
+ * answer; if the call ends before that, they are released when they arrive. */
+int leasehold_begin_acquire_each(leasehold_session session, const char *const *keys, size_t count,
+                                 int64_t wait_ms, const leasehold_options *options,
+                                 leasehold_call *call, leasehold_error *error);
+int leasehold_begin_take_over(leasehold_client client, const char *text, void *user,
+                              leasehold_call *call, leasehold_error *error);
+
+/* What the cluster has answered. Fields that belong to other calls are 0. New fields are only ever
+ * added at the end. */
+typedef struct {
+    const leasehold_key *keys;     /* read them with leasehold_key_at */
+    size_t keys_len;
+    size_t key_size;               /* the library's sizeof(leasehold_key) */
+    const leasehold_claim *claims; /* for a copy in one piece: each key's holders, then its waiters */
+    size_t claims_len;
+    const char *texts;             /* and the bytes of all their keys, labels and values */
+    size_t texts_len;
+    const leasehold_lock *locks;
+    size_t locks_len;
+    const leasehold_grant *grant;
+    uint32_t more;                 /* 1 if `keys_max` has left keys out */
+    uint32_t ahead;
+    uint32_t waiters;
+    uint32_t reserved;
+} leasehold_answer;
+
+static inline const leasehold_key *leasehold_key_at(const leasehold_answer *answer, size_t index) {
+    return (const leasehold_key *)(const void *)((const char *)answer->keys + index * answer->key_size);
+}
+
+/* Waits for a call, and returns what its blocking twin would have. LEASEHOLD_PENDING means that
+ * `timeout_ms` has passed and the call goes on. Any other failure ends the call, and so does a success
+ * if `answer` is NULL.
+ *
+ * Otherwise `*answer` and all that it points to stay valid until leasehold_call_end, even if the client
+ * is closed meanwhile. */
+int leasehold_await_call(leasehold_call call, int64_t timeout_ms, const leasehold_answer **answer,
+                         leasehold_error *error);
+
+/* Ends a call, and frees its answer. A request that has no answer yet goes on. Does not block. */
+int leasehold_call_end(leasehold_call call, leasehold_error *error);
+
 /* ---- Watching others ------------------------------------------------------------------------ */
 
 /* Reports who holds a key, or leads an election: first who does now, then each change, as
@@ -688,7 +786,10 @@ enum {
     LEASEHOLD_EVENT_FRESH = 25,          /* everything up to now was reported */
 
     /* Of either kind of watch: it is over, and its handle is invalid; `code` is the reason. */
-    LEASEHOLD_EVENT_WATCH_FAILED = 30
+    LEASEHOLD_EVENT_WATCH_FAILED = 30,
+
+    /* Of a call: leasehold_await_call returns `code` now. */
+    LEASEHOLD_EVENT_ANSWERED = 31
 };
 
 /* One event. It and everything that it points to are valid until the callback returns. Fields
@@ -697,9 +798,9 @@ enum {
 typedef struct {
     int32_t kind;         /* LEASEHOLD_EVENT_... */
     int32_t code;         /* an error code, see leasehold_strerror */
-    uint64_t source;      /* the id of the lock, watch or group */
+    uint64_t source;      /* the id of the lock, watch, group or call */
     uint64_t token;
-    void *user;           /* what was given for the lock, watch or group */
+    void *user;           /* what was given for it */
     const char *key;
     size_t key_len;
     const char *value;
@@ -792,7 +893,7 @@ enum {
     /* What programs usually look at. */
     LEASEHOLD_HELD = 306,            /* somebody holds the key, and the request does not wait */
     LEASEHOLD_TIMED_OUT = 317,       /* the time in the queue has passed */
-    LEASEHOLD_PENDING = 605,         /* the request still waits for the lock */
+    LEASEHOLD_PENDING = 605,         /* the request still waits for the lock, or for its answer */
     LEASEHOLD_DEADLINE = 408,        /* no answer in time; the outcome is unknown */
     LEASEHOLD_UNREACHABLE = 409,     /* no node can be reached */
     LEASEHOLD_NO_QUORUM = 401,       /* no majority of the nodes can be reached */

@@ -20,6 +20,7 @@
 #include <string>
 #include <string_view>
 #include <utility>
+#include <vector>
 
 namespace leasehold {
 
@@ -47,6 +48,12 @@ template <class Function, class... Arguments> void call(Function function, Argum
 inline leasehold_options patient() noexcept {
     leasehold_options options = leasehold_default_options();
     options.patient = 1;
+    return options;
+}
+
+// The same for a holder that wants LEASEHOLD_EVENT_RELEASE_REQUESTED, as in a switch-over.
+inline leasehold_options with_release_requests(leasehold_options options = patient()) noexcept {
+    options.release_requests = 1;
     return options;
 }
 
@@ -84,7 +91,39 @@ private:
     Handle handle_{};
 };
 
+inline int end_call(leasehold_call call, int64_t, leasehold_error *error) { return leasehold_call_end(call, error); }
+
+// Returns false if a wait's time has passed.
+template <class Function, class... Arguments> bool wait(Function function, Arguments... arguments) {
+    leasehold_error error;
+    int code = function(arguments..., &error);
+    if (code != 0 && code != LEASEHOLD_PENDING) throw Error(error);
+    return code == 0;
+}
+
 } // namespace detail
+
+// A request that was begun. Its event is LEASEHOLD_EVENT_ANSWERED. The request goes on without it.
+class Call : public detail::Owner<leasehold_call, detail::end_call, 0> {
+public:
+    using Owner::Owner;
+
+    // Returns the answer, which lives as long as this object, or nullptr if the time has passed first.
+    // Throws if the request has failed.
+    const leasehold_answer *wait(Limit timeout = {}) const {
+        const leasehold_answer *answer = nullptr;
+        detail::wait(leasehold_await_call, handle(), detail::ms(timeout), &answer);
+        return answer;
+    }
+};
+
+// Begins any request, without the last two arguments of its C function:
+// leasehold::begin_call(leasehold_begin_upgrade, lock.handle(), user).
+template <class Function, class... Arguments> Call begin_call(Function function, Arguments... arguments) {
+    leasehold_call begun;
+    call(function, arguments..., &begun);
+    return Call(begun);
+}
 
 // A lock, or a partition: Lock(leasehold_lock{event->source}). Its destructor does not wait. If an
 // exception destroys it, the work was interrupted, so the lock-delay follows.
@@ -113,16 +152,23 @@ public:
     bool wanted() const noexcept { return leasehold_wanted(handle()); }
     // Waits until somebody wants the lock. Returns false if the time has passed first.
     bool wait_wanted(Limit timeout = {}) const {
-        leasehold_error error;
-        int code = leasehold_await_wanted(handle(), detail::ms(timeout), &error);
-        if (code != 0 && code != LEASEHOLD_PENDING) throw Error(error);
-        return code == 0;
+        return detail::wait(leasehold_await_wanted, handle(), detail::ms(timeout));
     }
+    // Waits for the grant after Session::begin_lock. Returns false if the time has passed first.
+    bool wait(Limit timeout = {}) const { return detail::wait(leasehold_await, handle(), detail::ms(timeout)); }
     void set_value(std::string_view value, Limit timeout = {}) {
         call(leasehold_set_value, handle(), value.data(), value.size(), detail::ms(timeout));
     }
     // Waits for the confirmation, and throws if the lock had been lost.
     void release(Limit timeout = {}) { call(leasehold_release, detach(), detail::ms(timeout)); }
+    Call begin_set_value(std::string_view value, void *user = nullptr) {
+        return begin_call(leasehold_begin_set_value, handle(), value.data(), value.size(), user);
+    }
+    Call begin_release(void *user = nullptr) {
+        Call begun = begin_call(leasehold_begin_release, handle(), user);
+        detach();
+        return begun;
+    }
     // Gives the lock up after interrupted work, so that its lock-delay follows.
     void abandon() { call(leasehold_abandon, detach()); }
 
@@ -140,6 +186,19 @@ public:
         leasehold_lock lock;
         call(leasehold_acquire, handle(), detail::text(key), detail::ms(wait), &options, &lock);
         return Lock(lock);
+    }
+
+    // Returns at once. Lock::wait or an event reports the outcome.
+    Lock begin_lock(const std::string &key, Limit wait = {}, const leasehold_options &options = patient()) {
+        leasehold_lock lock;
+        call(leasehold_begin, handle(), detail::text(key), detail::ms(wait), &options, &lock);
+        return Lock(lock);
+    }
+
+    Call begin_close(void *user = nullptr) {
+        Call begun = begin_call(leasehold_begin_session_close, handle(), user);
+        detach();
+        return begun;
     }
 
     // Returns nothing if the key stays taken for `wait`.
@@ -162,6 +221,15 @@ public:
     using Owner::Owner;
     explicit Client(const std::string &address, Limit timeout = {}) : Owner(open(address, timeout)) {}
 
+    // Connects as LEASEHOLD_ENDPOINTS and the other variables say; see leasehold_open_env.
+    static Client from_env(const std::vector<std::string> &settings = {}, Limit timeout = {}) {
+        std::vector<const char *> texts;
+        for (const std::string &setting : settings) texts.push_back(detail::text(setting));
+        leasehold_client client;
+        call(leasehold_open_env, nullptr, texts.data(), texts.size(), detail::ms(timeout), &client);
+        return Client(client);
+    }
+
     Session session(std::chrono::milliseconds ttl) {
         leasehold_session session;
         call(leasehold_session_open, handle(), ttl.count(), &session);
@@ -173,6 +241,41 @@ public:
         call(leasehold_pool_open, handle(), ttl.count(), &session);
         return Session(session);
     }
+
+    Call begin_get(const std::string &key, void *user = nullptr) {
+        return begin_call(leasehold_begin_get, handle(), detail::text(key), 0u, user);
+    }
+    Call begin_list(const std::string &prefix, void *user = nullptr) {
+        return begin_call(leasehold_begin_list, handle(), detail::text(prefix), nullptr, size_t{0}, 0u, user);
+    }
+    // Asks the holder with this token to release the key.
+    Call begin_request_release(const std::string &key, uint64_t token, const std::string &reason,
+                               std::chrono::milliseconds within, void *user = nullptr) {
+        return begin_call(leasehold_begin_request_release, handle(), detail::text(key), token,
+                          detail::text(reason), detail::ms(within), user);
+    }
+
+    // For an event loop: readable while events wait.
+    int fd() const noexcept { return leasehold_fd(handle()); }
+    // Calls `handler(const leasehold_event &)` for each event that waits. If there is none, waits up to
+    // `timeout` for one. If the handler throws, it still gets the other events, and the first exception
+    // is thrown afterwards.
+    template <class Handler> void dispatch(Handler &&handler, Limit timeout = std::chrono::milliseconds(0)) {
+        std::exception_ptr thrown;
+        auto guarded = [&](const leasehold_event &event) noexcept {
+            try {
+                handler(event);
+            } catch (...) {
+                if (!thrown) thrown = std::current_exception();
+            }
+        };
+        leasehold_handler relay = [](const leasehold_event *event, void *context) {
+            (*static_cast<decltype(guarded) *>(context))(*event);
+        };
+        call(leasehold_dispatch, handle(), detail::ms(timeout), relay, static_cast<void *>(&guarded));
+        if (thrown) std::rethrow_exception(thrown);
+    }
+
     void close(Limit timeout = {}) { call(leasehold_close, detach(), detail::ms(timeout)); }
 
 private:

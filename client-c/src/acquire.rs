@@ -1,22 +1,20 @@
 //! The calls for locks: how they are asked for, read and given back.
 
-use std::ffi::{c_char, c_int};
+use std::ffi::{c_char, c_int, c_void};
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 
 use crate::border::{self, ErrorReport, LockOptions, Out};
+use crate::call::{self, Call};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
 use crate::hold::{Hold, Owned, Pending, check_refusal};
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
-use crate::panic;
 use crate::session::Session;
-
-/// Does not wait.
-const NOW: Limit = Limit(Some(Duration::ZERO));
+use crate::{close, panic};
 
 /// See `leasehold_begin`.
 fn begin(
@@ -49,7 +47,7 @@ pub(crate) fn granted(lock: &Arc<Lock>, limit: Limit) -> Result<Handle<Lock>, Fa
 
 /// Releases a lock without waiting, unless that was done before.
 pub(crate) fn discard(lock: &Lock) {
-    let _ = handle::remove(Handle::of(lock.id)).map(|lock: Arc<Lock>| lock.release(NOW));
+    let _ = handle::remove(Handle::of(lock.id)).map(|lock: Arc<Lock>| lock.release(Limit::NOW));
 }
 
 #[unsafe(no_mangle)]
@@ -109,8 +107,23 @@ extern "C" fn leasehold_release(
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_release(
+    lock: Handle<Lock>,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    let mut released = None;
+    let code =
+        call::begin_ending(lock, (user, call), error, |lock| released.insert(lock).begin_release());
+    // A close may have crossed this call.
+    let _ = panic::caught(|| released.map(|lock| close::note_release(&lock, Limit::NOW)));
+    code
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn leasehold_abandon(lock: Handle<Lock>, error: *mut ErrorReport) -> c_int {
-    border::call(error, || handle::remove(lock)?.release_by(NOW, Owned::abandon))
+    border::call(error, || handle::remove(lock)?.release_by(Owned::abandon))
 }
 
 #[unsafe(no_mangle)]
@@ -119,7 +132,7 @@ extern "C" fn leasehold_restart(lock: Handle<Lock>, error: *mut ErrorReport) -> 
         if handle::find(lock)?.hold().is_none_or(|hold| hold.partition.is_none()) {
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, "the lock is not a partition"));
         }
-        handle::remove(lock)?.release_by(NOW, Owned::restart)
+        handle::remove(lock)?.release_by(Owned::restart)
     })
 }
 

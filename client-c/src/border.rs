@@ -11,6 +11,7 @@ use std::{ptr, slice};
 use leasehold::error::ErrorCode;
 use leasehold_protocol::limits::PERMITS_MAX;
 
+use crate::answer::Laid;
 use crate::error::{self, Failure};
 use crate::panic;
 
@@ -134,6 +135,46 @@ pub(crate) struct KeyReport {
     pub(crate) shard: u32,
 }
 
+/// `leasehold_answer`.
+#[repr(C)]
+#[derive(Debug)]
+pub(crate) struct AnswerReport {
+    pub(crate) keys: *const KeyReport,
+    pub(crate) keys_len: usize,
+    pub(crate) key_size: usize,
+    pub(crate) claims: *const ClaimReport,
+    pub(crate) claims_len: usize,
+    pub(crate) texts: *const c_char,
+    pub(crate) texts_len: usize,
+    pub(crate) locks: *const u64,
+    pub(crate) locks_len: usize,
+    pub(crate) grant: *const GrantReport,
+    pub(crate) more: u32,
+    pub(crate) ahead: u32,
+    pub(crate) waiters: u32,
+    pub(crate) reserved: u32,
+}
+
+/// A report, and the owner of what it points to.
+pub(crate) struct Lent<T> {
+    report: AnswerReport,
+    _owner: T,
+}
+
+// SAFETY: the pointers in the report and in a `Laid` lead only into that `Laid`'s own heap memory, which never
+// changes. Its other fields are `Send`.
+unsafe impl Send for Lent<Laid> {}
+
+impl<T> Lent<T> {
+    pub(crate) const fn new(report: AnswerReport, owner: T) -> Self {
+        Self { report, _owner: owner }
+    }
+
+    pub(crate) const fn report(&self) -> *const AnswerReport {
+        &raw const self.report
+    }
+}
+
 /// `leasehold_key_handler`; `None` is NULL.
 pub(crate) type KeyHandler = Option<extern "C" fn(*const KeyReport, *mut c_void)>;
 
@@ -207,6 +248,11 @@ impl<T> Out<T> {
     /// Refuses NULL.
     pub(crate) fn new(pointer: *mut T, name: &str) -> Result<Self, Failure> {
         if pointer.is_null() { Err(null(name)) } else { Ok(Self(pointer)) }
+    }
+
+    /// For a result that the caller need not take.
+    pub(crate) fn optional(pointer: *mut T) -> Option<Self> {
+        (!pointer.is_null()).then_some(Self(pointer))
     }
 
     pub(crate) fn write(self, value: T) {
@@ -344,6 +390,10 @@ mod tests {
             KeyReport = "leasehold_key" {
                 key key_len holders holders_len waiters waiters_len holders_total waiters_total limit
                 delays age_ms last_token last_code shard
+            }
+            AnswerReport = "leasehold_answer" {
+                keys keys_len key_size claims claims_len texts texts_len locks locks_len grant more
+                ahead waiters reserved
             }
             EventReport = "leasehold_event" {
                 kind code source token user key key_len value value_len label label_len cursor

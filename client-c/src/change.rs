@@ -8,28 +8,34 @@ use leasehold::lock::Handover;
 use leasehold::{Error, Guard, Token};
 use leasehold_protocol::limits::VALUE_LEN_MAX;
 
-use crate::acquire::granted;
+use crate::answer::Answer;
 use crate::border::{self, ErrorReport, Out};
+use crate::call::{self, Call};
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::handle::{self, Handle};
-use crate::hold::{BoxFuture, Owned, Pending};
+use crate::hold::BoxFuture;
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
+use crate::request::{self, Request};
 
 /// `LEASEHOLD_HANDOVER_SIZE`
 const HANDOVER_SIZE: usize = 1280;
 
-/// Sends a change of a lock of one key, and waits for its confirmation.
+/// Sends a change of a lock of one key.
 fn change<T: 'static>(
     lock: Handle<Lock>,
-    timeout_ms: i64,
     send: impl FnOnce(&Guard) -> BoxFuture<Result<T, Error>>,
-) -> Result<(), Failure> {
-    let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
+) -> Result<Request, Failure> {
     let lock = handle::find(lock)?;
     let sent = lock.with_owned(|owned| owned.one().map(send))?;
-    lock.client.wait(limit, async { sent.await.map(drop) })
+    Ok(Request::new(&lock.client, async { sent.await.map(drop) }))
+}
+
+fn set_value(lock: Handle<Lock>, value: *const c_void, len: usize) -> Result<Request, Failure> {
+    let value =
+        border::bytes(value, len, "value", (VALUE_LEN_MAX, ErrorCode::VALUE_TOO_LARGE))?.to_vec();
+    change(lock, |guard| Box::pin(guard.set_value(value)))
 }
 
 #[unsafe(no_mangle)]
@@ -40,11 +46,19 @@ extern "C" fn leasehold_set_value(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || {
-        let size = (VALUE_LEN_MAX, ErrorCode::VALUE_TOO_LARGE);
-        let value = border::bytes(value, value_len, "value", size)?.to_vec();
-        change(lock, timeout_ms, |guard| Box::pin(guard.set_value(value)))
-    })
+    request::confirm(timeout_ms, error, || set_value(lock, value, value_len))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_set_value(
+    lock: Handle<Lock>,
+    value: *const c_void,
+    value_len: usize,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || set_value(lock, value, value_len))
 }
 
 #[unsafe(no_mangle)]
@@ -53,7 +67,17 @@ extern "C" fn leasehold_upgrade(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || change(lock, timeout_ms, |guard| Box::pin(guard.upgrade())))
+    request::confirm(timeout_ms, error, || change(lock, |guard| Box::pin(guard.upgrade())))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_upgrade(
+    lock: Handle<Lock>,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || change(lock, |guard| Box::pin(guard.upgrade())))
 }
 
 #[unsafe(no_mangle)]
@@ -62,7 +86,17 @@ extern "C" fn leasehold_downgrade(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || change(lock, timeout_ms, |guard| Box::pin(guard.downgrade())))
+    request::confirm(timeout_ms, error, || change(lock, |guard| Box::pin(guard.downgrade())))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_downgrade(
+    lock: Handle<Lock>,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || change(lock, |guard| Box::pin(guard.downgrade())))
 }
 
 #[unsafe(no_mangle)]
@@ -71,7 +105,17 @@ extern "C" fn leasehold_renew(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || change(lock, timeout_ms, |guard| Box::pin(guard.renew())))
+    request::confirm(timeout_ms, error, || change(lock, |guard| Box::pin(guard.renew())))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_renew(
+    lock: Handle<Lock>,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || change(lock, |guard| Box::pin(guard.renew())))
 }
 
 #[unsafe(no_mangle)]
@@ -94,6 +138,27 @@ extern "C" fn leasehold_hand_over(
     })
 }
 
+/// If the limit passes, the hold stays with the text: it is not released.
+fn take_over(
+    client: Handle<Client>,
+    text: *const c_char,
+    user: *mut c_void,
+    limit: Limit,
+) -> Result<Request, Failure> {
+    let handover = border::utf8(text, "text")?.parse::<Handover>();
+    let handover = handover.map_err(|error| error::from_api(&error))?;
+    let client = Client::usable(client)?;
+    let api = client.api.clone();
+    let interest =
+        Interest { user: user.expose_provenance(), release_requests: false, is_awaited: true };
+    Ok(Request::on_thread(&client, async move {
+        let taking =
+            tokio::time::timeout(limit.0.unwrap_or(Duration::MAX), api.take_over(&handover));
+        let guard = taking.await.unwrap_or_else(|_| Err(ErrorCode::DEADLINE.into()))?;
+        Ok(Answer { guards: Some((vec![guard], interest)), ..Answer::default() })
+    }))
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_take_over(
     client: Handle<Client>,
@@ -105,24 +170,42 @@ extern "C" fn leasehold_take_over(
 ) -> c_int {
     border::call(error, || {
         let taken = Out::new(lock, "lock")?;
-        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
-        let handover = border::utf8(text, "text")?.parse::<Handover>();
-        let handover = handover.map_err(|error| error::from_api(&error))?;
-        let client = Client::usable(client)?;
-        let (api, key) = (client.api.clone(), handover.key().to_owned());
-        // If the limit passes, the hold stays with the text: it is not released.
-        let guard = client.ask(Limit(None), async move {
-            let taking =
-                tokio::time::timeout(limit.0.unwrap_or(Duration::MAX), api.take_over(&handover));
-            taking.await.unwrap_or_else(|_| Err(ErrorCode::DEADLINE.into()))
-        })?;
-        let user = user.expose_provenance();
-        let interest = Interest { user, release_requests: false, is_awaited: true };
-        let lock =
-            Lock::new(&client, key.as_bytes(), interest, Pending::granted(Owned::One(guard)))?;
-        taken.write(granted(&lock, Limit(None))?);
+        let request = take_over(client, text, user, Limit::from_ms(timeout_ms, "timeout_ms")?)?;
+        taken.write_all(&request.lay_out(Limit(None))?.locks);
         Ok(())
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_take_over(
+    client: Handle<Client>,
+    text: *const c_char,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || take_over(client, text, user, Limit(None)))
+}
+
+fn request_release(
+    client: Handle<Client>,
+    (key, token): (*const c_char, u64),
+    successor: Option<*const c_char>,
+    reason: *const c_char,
+    within_ms: i64,
+) -> Result<Request, Failure> {
+    let (key, token) = (border::text(key, "key")?.to_vec(), Token(token));
+    let to = successor.map(|text| border::utf8(text, "successor")).transpose()?.map(str::to_owned);
+    let reason = border::utf8(reason, "reason")?.to_owned();
+    let within = options::time(within_ms, "within_ms", error::BAD_ARGUMENT)?;
+    let client = Client::usable(client)?;
+    let api = client.api.clone();
+    Ok(Request::on_thread(&client, async move {
+        match to {
+            Some(to) => api.request_release_to(key, token, &to, &reason, within).await,
+            None => api.request_release(key, token, &reason, within).await,
+        }
+    }))
 }
 
 #[unsafe(no_mangle)]
@@ -135,17 +218,24 @@ extern "C" fn leasehold_request_release(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || {
-        let key = border::text(key, "key")?.to_vec();
-        let reason = border::utf8(reason, "reason")?.to_owned();
-        let within = options::time(within_ms, "within_ms", error::BAD_ARGUMENT)?;
-        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
-        let client = Client::usable(client)?;
-        let api = client.api.clone();
-        client.wait(
-            limit,
-            async move { api.request_release(key, Token(token), &reason, within).await },
-        )
+    request::confirm(timeout_ms, error, || {
+        request_release(client, (key, token), None, reason, within_ms)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_request_release(
+    client: Handle<Client>,
+    key: *const c_char,
+    token: u64,
+    reason: *const c_char,
+    within_ms: i64,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || {
+        request_release(client, (key, token), None, reason, within_ms)
     })
 }
 
@@ -160,14 +250,24 @@ extern "C" fn leasehold_request_release_to(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || {
-        let (key, to) = (border::text(key, "key")?.to_vec(), border::utf8(successor, "successor")?);
-        let (to, reason) = (to.to_owned(), border::utf8(reason, "reason")?.to_owned());
-        let within = options::time(within_ms, "within_ms", error::BAD_ARGUMENT)?;
-        let (limit, client) = (Limit::from_ms(timeout_ms, "timeout_ms")?, Client::usable(client)?);
-        let api = client.api.clone();
-        client.wait(limit, async move {
-            api.request_release_to(key, Token(token), &to, &reason, within).await
-        })
+    request::confirm(timeout_ms, error, || {
+        request_release(client, (key, token), Some(successor), reason, within_ms)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_request_release_to(
+    client: Handle<Client>,
+    key: *const c_char,
+    token: u64,
+    successor: *const c_char,
+    reason: *const c_char,
+    within_ms: i64,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || {
+        request_release(client, (key, token), Some(successor), reason, within_ms)
     })
 }

@@ -3,9 +3,8 @@
 use std::ffi::{c_char, c_int};
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use leasehold::Config;
@@ -85,63 +84,32 @@ impl Client {
         Ok(object)
     }
 
-    /// Runs a request on the client's thread and waits for its answer. If the limit passes first,
-    /// the request goes on; a limit of 0 asks for no answer.
-    pub(crate) fn wait(
+    /// Waits for the close of this client. If the limit passes first, the close goes on; a limit of 0 asks
+    /// for no answer.
+    pub(crate) fn await_close(
         &self,
         limit: Limit,
-        request: impl Future<Output = Result<(), leasehold::Error>> + Send + 'static,
+        close: impl Future<Output = Result<(), leasehold::Error>> + Send + 'static,
     ) -> Result<(), Failure> {
-        match self.ask(limit, request) {
+        match self.ask(limit, close) {
             Err(failure) if failure.code == ErrorCode::DEADLINE && limit.is_zero() => Ok(()),
             result => result,
         }
     }
 
-    /// Like `wait`, for a request with a result. If the limit passes first, that is dropped.
+    /// Runs work that is no `Request` on the client's thread. If the limit passes first, its result is dropped.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
         limit: Limit,
-        request: impl Future<Output = Result<T, leasehold::Error>> + Send + 'static,
+        work: impl Future<Output = Result<T, leasehold::Error>> + Send + 'static,
     ) -> Result<T, Failure> {
-        match run(&self.worker, limit, request) {
+        match run(&self.worker, limit, work) {
             Ok(result) => result.map_err(|error| error::from_api(&error)),
             Err(RecvTimeoutError::Timeout) => Err(Failure::of(ErrorCode::DEADLINE)),
             Err(RecvTimeoutError::Disconnected) => {
                 self.check().and(Err(Failure::of(error::LIBRARY_FAULT)))
             }
         }
-    }
-
-    /// Like `wait`, but the calling thread sends the request and takes its answer, which is quicker.
-    /// The request must need no runtime, and be woken only by its answer. The limit must not be 0.
-    pub(crate) fn wait_here(
-        &self,
-        limit: Limit,
-        request: impl Future<Output = Result<(), leasehold::Error>> + Send + 'static,
-    ) -> Result<(), Failure> {
-        let (sender, woken) = mpsc::sync_channel(1);
-        let waker = Waker::from(Arc::new(Caller(sender)));
-        let mut request = Box::pin(request);
-        loop {
-            if let Poll::Ready(result) = request.as_mut().poll(&mut Context::from_waker(&waker)) {
-                let explain = |error| self.check().err().unwrap_or_else(|| error::from_api(&error));
-                return result.map_err(explain);
-            }
-            if limit.receive(&woken).is_err() {
-                self.worker.runtime().spawn(request);
-                return Err(Failure::of(ErrorCode::DEADLINE));
-            }
-        }
-    }
-}
-
-/// Wakes a thread of the program in `Client::wait_here`.
-struct Caller(SyncSender<()>);
-
-impl Wake for Caller {
-    fn wake(self: Arc<Self>) {
-        let _ = self.0.try_send(());
     }
 }
 
@@ -293,6 +261,7 @@ fn break_off(object: &Object) {
         Object::Lock(lock) => lock.break_off(),
         Object::Watch(watch) => watch.break_off(),
         Object::Group(group) => group.end(Err(Failure::of(error::LIBRARY_FAULT))),
+        Object::Call(call) => call.settle(Err(Failure::of(error::LIBRARY_FAULT))),
         Object::Client(_) | Object::Session(_) => {}
     }
 }

@@ -57,11 +57,13 @@ fn close(client: &Arc<Client>, limit: Limit) -> Result<(), Failure> {
     client.closed.store(true, Ordering::SeqCst);
     client.keep_alive.end();
     client.events.clear();
-    let mut objects = handle::remove_all_of(client, |object| !is_granted(object));
+    let mut objects = handle::remove_all_of(client, |object| !is_granted(object) && may_go(object));
     // Released all at once by the client, not one by one.
     let mut holds: Vec<_> = objects.iter().filter_map(end).collect();
     let closing = (!client.is_broken()).then(|| client.api.clone().close_from_thread());
-    let ended = handle::remove_all_of(client, |object| ttl_if_outlasting(object).is_none());
+    let ended = handle::remove_all_of(client, |object| {
+        ttl_if_outlasting(object).is_none() && may_go(object)
+    });
     holds.extend(ended.iter().filter_map(end));
     objects.extend(ended);
     let mut longest_ttl = Duration::ZERO;
@@ -79,7 +81,7 @@ fn close(client: &Arc<Client>, limit: Limit) -> Result<(), Failure> {
         mem::forget((objects, holds));
         return client.check();
     };
-    let confirmed = client.wait(limit, closing);
+    let confirmed = client.await_close(limit, closing);
     drop((objects, holds));
     if is_last_call {
         stop_thread(client, confirmed.is_ok() && !limit.is_zero());
@@ -99,7 +101,7 @@ fn stop_thread(client: &Client, is_all_sent: bool) {
 /// Ends the client once the locks that outlast its close are released, or have expired.
 async fn stay(client: Arc<Client>, ttl: Duration) {
     let _ = tokio::time::timeout(ttl, client.outlasting.are_released.notified()).await;
-    let rest = handle::remove_all_of(&client, |_| true);
+    let rest = handle::remove_all_of(&client, may_go);
     drop(rest.iter().filter_map(end).collect::<Vec<_>>());
     stop_thread(&client, false);
 }
@@ -112,11 +114,16 @@ pub(crate) fn note_release(lock: &Lock, limit: Limit) {
         return;
     }
     // The caller hears of the loss, and an unconfirmed lock expires by itself.
-    let _ = client.wait(limit, client.api.clone().close());
+    let _ = client.await_close(limit, client.api.clone().close());
     let mut outlasting = client.outlasting.ids();
     if outlasting.remove(&lock.id) && outlasting.is_empty() {
         client.outlasting.are_released.notify_one();
     }
+}
+
+/// Ends a call, unless the program reads its answer.
+fn may_go(object: &Object) -> bool {
+    if let Object::Call(call) = object { call.end_with_client() } else { true }
 }
 
 fn is_granted(object: &Object) -> bool {
@@ -135,7 +142,7 @@ fn end(object: &Object) -> Option<Owned> {
         Object::Lock(lock) => return lock.end_with_client(),
         Object::Watch(watch) => watch.stop(),
         Object::Group(group) => group.leave(),
-        Object::Client(_) | Object::Session(_) => {}
+        Object::Client(_) | Object::Session(_) | Object::Call(_) => {}
     }
     None
 }

@@ -31,6 +31,7 @@ pub(crate) enum EventKind {
     Stale = 24,
     Fresh = 25,
     WatchFailed = 30,
+    Answered = 31,
 }
 
 /// Bytes that C can also read as a text.

@@ -9,6 +9,7 @@ use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use crate::call::Call;
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::group::Group;
@@ -57,6 +58,7 @@ pub(crate) enum Object {
     Lock(Arc<Lock>),
     Watch(Arc<Watch>),
     Group(Arc<Group>),
+    Call(Arc<Call>),
 }
 
 impl Object {
@@ -67,6 +69,7 @@ impl Object {
             Self::Lock(lock) => &lock.client,
             Self::Watch(watch) => &watch.client,
             Self::Group(group) => &group.client,
+            Self::Call(call) => &call.client,
         }
     }
 }
@@ -101,6 +104,7 @@ kinds! {
     Lock = 0x1, "lock";
     Watch = 0xa, "watch";
     Group = 0x9, "group";
+    Call = 0x3, "call";
 }
 
 struct Entry {

@@ -11,7 +11,9 @@
 //!   system needs it: the signal mask and the fork handlers.
 
 mod acquire;
+mod answer;
 mod border;
+mod call;
 mod change;
 mod client;
 mod close;
@@ -29,6 +31,7 @@ mod options;
 mod panic;
 mod queue;
 mod read;
+mod request;
 mod session;
 mod several;
 mod slot;

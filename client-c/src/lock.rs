@@ -15,6 +15,7 @@ use leasehold::lock::{
     Handover, QueuePosition, QueuePositions, ReleaseRequests, Standby, StandbyChange,
 };
 
+use crate::answer::Answer;
 use crate::border::LockOptions;
 use crate::client::Client;
 use crate::close;
@@ -25,6 +26,7 @@ use crate::handle::{self, Handle};
 use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
+use crate::request::Request;
 use crate::standby::PlaceNews;
 use crate::task::{Task, leave_callers_thread};
 use crate::wanted::Wanted;
@@ -383,13 +385,7 @@ impl Lock {
         waits: impl FnMut(&mut State) -> bool,
     ) -> MutexGuard<'a, State> {
         state.sleeping += 1;
-        let mut state = match limit.0 {
-            Some(limit) => {
-                let waited = self.changed.wait_timeout_while(state, limit, waits);
-                waited.unwrap_or_else(PoisonError::into_inner).0
-            }
-            None => self.changed.wait_while(state, waits).unwrap_or_else(PoisonError::into_inner),
-        };
+        let mut state = limit.wait_while(&self.changed, state, waits);
         state.sleeping -= 1;
         state
     }
@@ -457,15 +453,31 @@ impl Lock {
 
     /// See `leasehold_release`. The handle is invalid already.
     pub(crate) fn release(self: &Arc<Self>, limit: Limit) -> Result<(), Failure> {
-        self.release_by(limit, drop)
+        if limit.is_zero() {
+            return self.release_by(drop);
+        }
+        let released = self.begin_release().confirm(limit);
+        close::note_release(self, limit);
+        released
     }
 
-    /// Like `release`. If the call does not wait, `end` gives the hold back.
-    pub(crate) fn release_by(
-        self: &Arc<Self>,
-        limit: Limit,
-        end: fn(Owned),
-    ) -> Result<(), Failure> {
+    /// Like `release`, without waiting. `end` gives the hold back.
+    pub(crate) fn release_by(self: &Arc<Self>, end: fn(Owned)) -> Result<(), Failure> {
+        let released = self.stop().map(|owned| owned.into_iter().for_each(end));
+        close::note_release(self, Limit::NOW);
+        released
+    }
+
+    /// Returns the request that gives the hold back. `close::note_release` must follow its first poll.
+    pub(crate) fn begin_release(self: &Arc<Self>) -> Request {
+        match self.stop() {
+            Ok(Some(owned)) => Request::new(&self.client, owned.release()),
+            stopped => Request::answered(&self.client, stopped.map(|_| Answer::default())),
+        }
+    }
+
+    /// Withdraws the request, or returns the hold for its release.
+    fn stop(self: &Arc<Self>) -> Result<Option<Owned>, Failure> {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
         let task = state.task.take();
@@ -473,7 +485,7 @@ impl Lock {
         self.client.events.remove(&self.source());
         if self.client.is_broken() {
             mem::forget((phase, task));
-            return self.client.check();
+            return self.client.check().map(|()| None);
         }
         match (&phase, task) {
             // This withdraws the request.
@@ -482,17 +494,11 @@ impl Lock {
             (_, Some(task)) => task.try_cancel(),
             (_, None) => {}
         }
-        let released = match phase {
-            Phase::Held(owned) if limit.is_zero() => {
-                end(owned);
-                Ok(())
-            }
-            Phase::Held(owned) => self.client.wait_here(limit, owned.release()),
+        match phase {
+            Phase::Held(owned) => Ok(Some(owned)),
             Phase::Failed(failure) => Err(failure),
-            Phase::Waiting(_) | Phase::Over => Ok(()),
-        };
-        close::note_release(self, limit);
-        released
+            Phase::Waiting(_) | Phase::Over => Ok(None),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::c_char;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Condvar, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
@@ -16,6 +17,9 @@ use crate::error::{self, Failure};
 pub(crate) struct Limit(pub(crate) Option<Duration>);
 
 impl Limit {
+    /// Does not wait.
+    pub(crate) const NOW: Self = Self(Some(Duration::ZERO));
+
     /// Reads a number of milliseconds; `name` is the argument's.
     pub(crate) fn from_ms(ms: i64, name: &str) -> Result<Self, Failure> {
         match u64::try_from(ms) {
@@ -30,6 +34,24 @@ impl Limit {
 
     pub(crate) fn is_zero(self) -> bool {
         self.0 == Some(Duration::ZERO)
+    }
+
+    /// Waits until the condition is false, or this limit has passed.
+    pub(crate) fn wait_while<'a, T>(
+        self,
+        changed: &Condvar,
+        state: MutexGuard<'a, T>,
+        waits: impl FnMut(&mut T) -> bool,
+    ) -> MutexGuard<'a, T> {
+        match self.0 {
+            Some(limit) => {
+                changed
+                    .wait_timeout_while(state, limit, waits)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0
+            }
+            None => changed.wait_while(state, waits).unwrap_or_else(PoisonError::into_inner),
+        }
     }
 
     /// Waits for a message.

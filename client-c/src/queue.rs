@@ -1,6 +1,6 @@
 //! Events on their way to the calling program.
 //!
-//! The queue does not hold events but the locks and watches that have some, each once. A lock then
+//! The queue does not hold events but the locks, watches and calls that have some, each once. A lock then
 //! tells what has changed since it was last asked, and a watch pauses until what it has was taken. So
 //! the queue is never longer than the number of handles, however late the program asks.
 
@@ -14,6 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::border::{self, ErrorReport, EventReport, Handler};
+use crate::call::Call;
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind};
@@ -31,6 +32,7 @@ pub(crate) enum Source {
     Lock(Arc<Lock>),
     Watch(Arc<Watch>),
     Group(Arc<Group>),
+    Call(Arc<Call>),
 }
 
 /// Where a source stands in the queue; 0 for nowhere. Changed under the queue's lock only.
@@ -43,6 +45,7 @@ impl Source {
             Self::Lock(lock) => &lock.place.0,
             Self::Watch(watch) => &watch.place.0,
             Self::Group(group) => &group.place.0,
+            Self::Call(call) => &call.place.0,
         }
     }
 
@@ -51,6 +54,7 @@ impl Source {
             Self::Lock(lock) => lock.take_events(),
             Self::Watch(watch) => watch.take_events(),
             Self::Group(group) => group.take_events(),
+            Self::Call(call) => call.take_events(),
         }
     }
 
@@ -59,6 +63,7 @@ impl Source {
             Self::Lock(lock) => event.report(lock.id, lock.user),
             Self::Watch(watch) => event.report(watch.id, watch.user),
             Self::Group(group) => event.report(group.id, group.user),
+            Self::Call(call) => event.report(call.id, call.user),
         }
     }
 
@@ -67,7 +72,7 @@ impl Source {
         match self {
             Self::Lock(lock) => lock.is_over(),
             Self::Watch(watch) => watch.is_over(),
-            Self::Group(_) => false,
+            Self::Group(_) | Self::Call(_) => false,
         }
     }
 }

@@ -1,16 +1,17 @@
 //! `Session`: what locks are held under.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_void};
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 
 use crate::border::{self, ErrorReport, Out};
+use crate::call::{self, Call};
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::handle::{self, Handle};
-use crate::options::Limit;
+use crate::request::{self, Request};
 
 /// See the module.
 pub(crate) struct Session {
@@ -27,6 +28,10 @@ impl Session {
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         }
         Ok(&self.api)
+    }
+
+    fn close(&self) -> Request {
+        Request::on_thread(&self.client, self.api.clone().close_from_thread())
     }
 }
 
@@ -86,10 +91,19 @@ extern "C" fn leasehold_session_close(
     timeout_ms: i64,
     error: *mut ErrorReport,
 ) -> c_int {
-    border::call(error, || {
-        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
+    request::confirm(timeout_ms, error, || {
         let session = handle::remove(session)?;
         session.client.check()?;
-        session.client.wait(limit, session.api.clone().close_from_thread())
+        Ok(session.close())
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_session_close(
+    session: Handle<Session>,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin_ending(session, (user, call), error, |session| session.close())
 }

@@ -1,5 +1,6 @@
 //! The calls for locks of several keys.
 
+use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +8,16 @@ use std::time::Duration;
 use leasehold::error::ErrorCode;
 use leasehold_protocol::limits::{LEASE_CLAIMS_MAX, WANTS_MAX};
 
-use crate::acquire::{discard, granted};
+use crate::acquire::granted;
+use crate::answer::Answer;
 use crate::border::{self, ErrorReport, LockOptions, Out, Texts, Want};
+use crate::call::{self, Call};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
 use crate::hold::{Owned, Pending, check_refusal};
 use crate::lock::{Interest, Lock};
 use crate::options::{Limit, Wanted};
+use crate::request::Request;
 use crate::session::Session;
 
 /// See `leasehold_begin_all`.
@@ -90,6 +94,38 @@ extern "C" fn leasehold_begin_all(
     })
 }
 
+fn acquire_each(
+    session: Handle<Session>,
+    (keys, count): (Texts, usize),
+    wait_ms: i64,
+    options: &LockOptions,
+) -> Result<Request, Failure> {
+    let keys = border::items(keys, count, "keys", (LEASE_CLAIMS_MAX, ErrorCode::TOO_MANY_ITEMS))?;
+    let keys: Vec<&[u8]> =
+        keys.iter().map(|key| border::text(*key, "a key")).collect::<Result<_, _>>()?;
+    let wait = Limit::from_ms(wait_ms, "wait_ms")?;
+    let (session, interest) = (handle::find(session)?, Interest::of(options, true)?);
+    session.client.check()?;
+    if options.progress_timeout()?.is_some() {
+        let text = "leasehold_acquire_each has no progress timeout: use leasehold_acquire_all";
+        return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+    }
+    let mut request = session.single()?.lock_each(keys.iter().copied());
+    if options.check_for_several()? {
+        request = request.patient();
+    }
+    if let Some(wait) = wait.0 {
+        request = request.wait(wait);
+    }
+    let request = request.value(options.value()?).lock_delay(options.lock_delay()?);
+    let places: BTreeMap<Vec<u8>, usize> = keys.iter().map(|key| key.to_vec()).zip(0..).collect();
+    Ok(Request::on_thread(&session.client, async move {
+        let mut guards = request.await?;
+        guards.sort_by_key(|guard| places.get(guard.key().as_bytes()));
+        Ok(Answer { guards: Some((guards, interest)), ..Answer::default() })
+    }))
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_acquire_each(
     session: Handle<Session>,
@@ -102,37 +138,23 @@ extern "C" fn leasehold_acquire_each(
 ) -> c_int {
     border::call(error, || {
         let acquired = Out::new(locks, "locks")?;
-        let keys =
-            border::items(keys, count, "keys", (LEASE_CLAIMS_MAX, ErrorCode::TOO_MANY_ITEMS))?;
-        let keys: Vec<&[u8]> =
-            keys.iter().map(|key| border::text(*key, "a key")).collect::<Result<_, _>>()?;
-        let (wait, options) = (Limit::from_ms(wait_ms, "wait_ms")?, border::options(options)?);
-        let (session, interest) = (handle::find(session)?, Interest::of(&options, true)?);
-        session.client.check()?;
-        if options.progress_timeout()?.is_some() {
-            let text = "leasehold_acquire_each has no progress timeout: use leasehold_acquire_all";
-            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
-        }
-        let mut request = session.single()?.lock_each(keys.iter().copied());
-        if options.check_for_several()? {
-            request = request.patient();
-        }
-        if let Some(wait) = wait.0 {
-            request = request.wait(wait);
-        }
-        let request = request.value(options.value()?).lock_delay(options.lock_delay()?);
-        let mut guards = session.client.ask(Limit(None), request.into_future())?;
-        guards
-            .sort_by_cached_key(|guard| keys.iter().position(|key| *key == guard.key().as_bytes()));
-        let mut made = Vec::new();
-        let handles = keys.iter().zip(guards).map(|(key, guard)| {
-            let lock =
-                Lock::new(&session.client, key, interest, Pending::granted(Owned::One(guard)))?;
-            made.push(Arc::clone(&lock));
-            granted(&lock, Limit(None))
-        });
-        let handles: Result<Vec<_>, _> = handles.collect();
-        acquired.write_all(&handles.inspect_err(|_| made.iter().for_each(|lock| discard(lock)))?);
+        let request = acquire_each(session, (keys, count), wait_ms, &border::options(options)?)?;
+        acquired.write_all(&request.lay_out(Limit(None))?.locks);
         Ok(())
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_acquire_each(
+    session: Handle<Session>,
+    keys: Texts,
+    count: usize,
+    wait_ms: i64,
+    options: *const LockOptions,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    let options = border::options(options);
+    let user = options.as_ref().map_or(std::ptr::null_mut(), |options| options.user);
+    call::begin(user, call, error, || acquire_each(session, (keys, count), wait_ms, &options?))
 }

@@ -1,15 +1,18 @@
 //! The calls of a waiting request that wants to know whether it could take over, or asks to.
 
-use std::ffi::{c_char, c_int};
+use std::ffi::{c_char, c_int, c_void};
 
 use leasehold::lock::StandbyChange;
 
+use crate::answer::Answer;
 use crate::border::{self, ErrorReport};
-use crate::error;
+use crate::call::{self, Call};
+use crate::error::{self, Failure};
 use crate::events::EventKind;
 use crate::handle::{self, Handle};
 use crate::lock::Lock;
 use crate::options::{self, Limit};
+use crate::request::Request;
 
 /// The events about a request's place that the program has not taken yet.
 #[derive(Default)]
@@ -47,6 +50,21 @@ extern "C" fn leasehold_follow_standby(lock: Handle<Lock>, error: *mut ErrorRepo
     })
 }
 
+fn request_takeover(
+    lock: Handle<Lock>,
+    reason: *const c_char,
+    within_ms: i64,
+) -> Result<Request, Failure> {
+    let reason = border::utf8(reason, "reason")?;
+    let within = options::time(within_ms, "within_ms", error::BAD_ARGUMENT)?;
+    let lock = handle::find(lock)?;
+    lock.client.check()?;
+    Ok(match lock.standby() {
+        Some(standby) => Request::on_thread(&lock.client, standby.request_takeover(reason, within)),
+        None => Request::answered(&lock.client, Ok(Answer::default())),
+    })
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_request_takeover(
     lock: Handle<Lock>,
@@ -56,11 +74,19 @@ extern "C" fn leasehold_request_takeover(
     error: *mut ErrorReport,
 ) -> c_int {
     border::call(error, || {
-        let reason = border::utf8(reason, "reason")?;
-        let within = options::time(within_ms, "within_ms", error::BAD_ARGUMENT)?;
-        let (limit, lock) = (Limit::from_ms(timeout_ms, "timeout_ms")?, handle::find(lock)?);
-        lock.client.check()?;
-        let Some(standby) = lock.standby() else { return Ok(()) };
-        lock.client.ask(limit, standby.request_takeover(reason, within))
+        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
+        request_takeover(lock, reason, within_ms)?.wait(limit).map(drop)
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_request_takeover(
+    lock: Handle<Lock>,
+    reason: *const c_char,
+    within_ms: i64,
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+) -> c_int {
+    call::begin(user, call, error, || request_takeover(lock, reason, within_ms))
 }

@@ -2,8 +2,9 @@
 #include <leasehold.hpp>
 
 #include <cassert>
+#include <cstdlib>
 
-using namespace std::chrono_literals;
+using namespace std::literals;
 
 template <class Call> int code_of(Call call) {
     try {
@@ -38,6 +39,29 @@ int main(int, char **argv) {
             options.shared = 1;
             leasehold::Lock reader = pool.lock("classes/shared", 60s, options);
             assert(pool.try_lock("classes/shared", 0s, options));
+        }
+        {
+            setenv("LEASEHOLD_ENDPOINTS", argv[1], 1);
+            leasehold::Client looping = leasehold::Client::from_env({"label=looping"});
+            leasehold::Session session = looping.session(600s);
+            leasehold::Lock lock = session.begin_lock("classes/loop", {}, leasehold::with_release_requests());
+            assert(lock.wait() && lock.begin_set_value("new").wait());
+            leasehold::Call read = client.begin_get("classes/loop");
+            const leasehold_claim &holder = leasehold_key_at(read.wait(), 0)->holders[0];
+            assert(holder.label == "looping"sv && holder.value == "new"sv);
+            assert(client.begin_list("classes/lo").wait()->keys_len == 1);
+            client.begin_request_release("classes/loop", lock.token(), "why", 1s).wait();
+            leasehold::Call release;
+            for (bool is_confirmed = false; !is_confirmed;) {
+                looping.dispatch([&](const leasehold_event &event) {
+                    if (event.kind == LEASEHOLD_EVENT_RELEASE_REQUESTED) release = lock.begin_release(&lock);
+                    is_confirmed |= event.kind == LEASEHOLD_EVENT_ANSWERED && event.user == &lock;
+                }, 1s);
+            }
+            assert(release.wait(0s) && lock.token() == 0);
+            leasehold::Call closing = session.begin_close();
+            auto throwing = [](const leasehold_event &) { throw leasehold::Error({7, 0, 0, -1, {0, 0}, ""}); };
+            assert(code_of([&] { looping.dispatch(throwing, {}); }) == 7 && closing.wait());
         }
         one.lock("classes", 60s).abandon();
         outlives = other.lock("classes", 60s);

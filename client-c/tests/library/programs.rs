@@ -37,6 +37,11 @@ fn c_programs_use_the_shared_library() {
 }
 
 #[test]
+fn every_request_can_be_begun() {
+    run_all(Build::CShared, &["calls"]);
+}
+
+#[test]
 fn a_holder_learns_that_its_lock_is_wanted() {
     run_all(Build::CShared, &["wanted"]);
 }
@@ -124,7 +129,7 @@ fn memory_is_used_correctly() {
         return;
     }
     // After a fault the library keeps what it can no longer trust, so `fault` is not among these.
-    let programs = ["use", "more", "misuse", "threads", "pool"]
+    let programs = ["use", "more", "misuse", "threads", "pool", "calls"]
         .map(|name| build(&source(name), Build::CShared));
     let _slot = beside_others();
     let cluster = cluster();

@@ -1,0 +1,215 @@
+//! `Call`: a request that was begun, until the program has taken its answer.
+//!
+//! The request is a task (`task`), which goes on whatever happens to its call. Its answer is an event
+//! unless a thread waits in `leasehold_await_call`.
+
+use std::ffi::{c_int, c_void};
+use std::mem;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use crate::answer::{Answer, Laid};
+use crate::border::{self, AnswerReport, ErrorReport, Lent, Out};
+use crate::client::Client;
+use crate::error::{self, Failure};
+use crate::events::{Event, EventKind};
+use crate::handle::{self, Handle};
+use crate::options::Limit;
+use crate::queue::{Place, Source};
+use crate::request::Request;
+
+/// See the module.
+pub(crate) struct Call {
+    pub(crate) id: u64,
+    pub(crate) client: Arc<Client>,
+    pub(crate) user: usize,
+    pub(crate) place: Place,
+    state: Mutex<State>,
+    answered: Condvar,
+}
+
+struct State {
+    phase: Phase,
+    /// Threads in `leasehold_await_call`.
+    awaiting: usize,
+}
+
+enum Phase {
+    Asking,
+    Answered(Result<Answer, Failure>),
+    /// The program may read the answer until it ends the call, even beyond the client's close.
+    Lent(Box<Lent<Laid>>),
+    Over,
+}
+
+/// Runs an exported function that begins a request.
+pub(crate) fn begin(
+    user: *mut c_void,
+    call: *mut Handle<Call>,
+    error: *mut ErrorReport,
+    request: impl FnOnce() -> Result<Request, Failure>,
+) -> c_int {
+    border::call(error, || {
+        let (begun, request) = (Out::new(call, "call")?, request()?);
+        begun.write(Call::new(&request.client, user)?.follow(request));
+        Ok(())
+    })
+}
+
+/// Like `begin`, for a request that ends an object. If no call can be made, the object stays.
+pub(crate) fn begin_ending<T: handle::Kind>(
+    object: Handle<T>,
+    (user, call): (*mut c_void, *mut Handle<Call>),
+    error: *mut ErrorReport,
+    request: impl FnOnce(Arc<T>) -> Request,
+) -> c_int {
+    border::call(error, || {
+        let begun = Out::new(call, "call")?;
+        let call = Call::new(T::wrap(handle::find(object)?).client(), user)?;
+        let object = handle::remove(object).inspect_err(|_| call.end())?;
+        begun.write(call.follow(request(object)));
+        Ok(())
+    })
+}
+
+impl Call {
+    fn new(client: &Arc<Client>, user: *mut c_void) -> Result<Arc<Self>, Failure> {
+        client.adopt(|id| Self {
+            id,
+            client: Arc::clone(client),
+            user: user.expose_provenance(),
+            place: Place::default(),
+            state: Mutex::new(State { phase: Phase::Asking, awaiting: 0 }),
+            answered: Condvar::new(),
+        })
+    }
+
+    fn follow(self: Arc<Self>, Request { client, answer }: Request) -> Handle<Self> {
+        let (handle, call) = (Handle::of(self.id), Arc::downgrade(&self));
+        let following = async move {
+            let answer = answer.await;
+            if let Some(call) = call.upgrade() {
+                call.settle(answer);
+            }
+        };
+        client.tasks.add(Box::pin(following)).poll();
+        handle
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Only the first answer counts.
+    pub(crate) fn settle(self: &Arc<Self>, answer: Result<Answer, Failure>) {
+        let mut state = self.state();
+        if !matches!(state.phase, Phase::Asking) {
+            return;
+        }
+        state.phase = Phase::Answered(answer);
+        if state.awaiting == 0 {
+            // Under the state's lock, so that an end leaves nothing in the queue.
+            return self.client.events.push(Source::Call(Arc::clone(self)));
+        }
+        drop(state);
+        self.answered.notify_all();
+    }
+
+    pub(crate) fn take_events(&self) -> Vec<Event> {
+        let Phase::Answered(answer) = &self.state().phase else { return Vec::new() };
+        let code = answer.as_ref().err().map_or(0, |failure| failure.code.0);
+        vec![Event { code, ..Event::new(EventKind::Answered) }]
+    }
+
+    /// Ends the call of a client that is being closed. Returns false if its answer is lent.
+    pub(crate) fn end_with_client(&self) -> bool {
+        let mut state = self.state();
+        if matches!(state.phase, Phase::Lent(_)) {
+            return false;
+        }
+        let unwanted = mem::replace(&mut state.phase, Phase::Over);
+        drop((state, unwanted));
+        self.answered.notify_all();
+        true
+    }
+
+    fn end(self: &Arc<Self>) {
+        self.end_locked(self.state());
+    }
+
+    /// Returns what the call was.
+    fn end_locked(self: &Arc<Self>, mut state: MutexGuard<'_, State>) -> Phase {
+        let (phase, is_awaited) = (mem::replace(&mut state.phase, Phase::Over), state.awaiting > 0);
+        drop(state);
+        // Each notification is a system call.
+        if is_awaited {
+            self.answered.notify_all();
+        }
+        self.client.events.remove(&Source::Call(Arc::clone(self)));
+        let _ = handle::remove(Handle::<Self>::of(self.id));
+        phase
+    }
+
+    /// Returns the state once the call has an answer or is over.
+    fn wait(&self, limit: Limit) -> Result<MutexGuard<'_, State>, Failure> {
+        let mut state = self.state();
+        state.awaiting += 1;
+        let mut state =
+            limit.wait_while(&self.answered, state, |it| matches!(it.phase, Phase::Asking));
+        state.awaiting -= 1;
+        match state.phase {
+            Phase::Asking => Err(Failure::new(error::PENDING, "the call has no answer yet")),
+            _ => Ok(state),
+        }
+    }
+
+    /// See `leasehold_await_call`.
+    fn take(
+        self: &Arc<Self>,
+        limit: Limit,
+        out: Option<Out<*const AnswerReport>>,
+    ) -> Result<(), Failure> {
+        let mut state = self.wait(limit)?;
+        let (Some(out), Phase::Answered(Ok(_)) | Phase::Lent(_)) = (out, &state.phase) else {
+            return match self.end_locked(state) {
+                Phase::Answered(answer) => answer.map(drop),
+                Phase::Lent(_) => Ok(()),
+                Phase::Asking | Phase::Over => {
+                    Err(Failure::new(error::BAD_HANDLE, "the call has ended meanwhile"))
+                }
+            };
+        };
+        if let Phase::Answered(Ok(answer)) = &mut state.phase {
+            match mem::take(answer).lay_out(&self.client) {
+                Ok(laid) => state.phase = Phase::Lent(Box::new(Lent::new(laid.report(), laid))),
+                Err(failure) => {
+                    self.end_locked(state);
+                    return Err(failure);
+                }
+            }
+        }
+        let Phase::Lent(lent) = &state.phase else { unreachable!("it was just lent") };
+        out.write(lent.report());
+        Ok(())
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_await_call(
+    call: Handle<Call>,
+    timeout_ms: i64,
+    answer: *mut *const AnswerReport,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
+        handle::find(call)?.take(limit, Out::optional(answer))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_call_end(call: Handle<Call>, error: *mut ErrorReport) -> c_int {
+    border::call(error, || {
+        handle::remove(call)?.end();
+        Ok(())
+    })
+}
