@@ -7,7 +7,6 @@ import atexit
 import builtins
 import contextlib
 import ctypes
-import functools
 import time
 import weakref
 from collections.abc import Callable, Sequence
@@ -15,12 +14,13 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import Any
 
-from . import _arguments, _keys, _library, _waiting
+from . import _arguments, _library, _waiting
 from ._arguments import File, data, milliseconds, text
+from ._calls import Call
 from ._errors import Error
 from ._events import Dispatcher, Event
 from ._group import Group
-from ._keys import Key
+from ._keys import Key, keys_of
 from ._library import FOREVER
 from ._lock import Lock, Notices, ReleaseRequest, prepare_close
 from ._users import Closer
@@ -250,11 +250,11 @@ class Client(_library.HasHandle):
 
         stale: read from any node, which may lag behind
         """
-        return _waiting.wait(self._get(key, stale))[0]
+        return self._get(key, stale).wait()[0]
 
     async def get_async(self, key: str | bytes, *, stale: bool = False) -> Key:
         """Like `get`."""
-        return (await _waiting.wait_async(self._get(key, stale)))[0]
+        return (await self._get(key, stale).wait_async())[0]
 
     def list(
         self,
@@ -269,7 +269,7 @@ class Client(_library.HasHandle):
         prefix: a tenant must name one that it may read
         after, limit: only keys above this one, and at most so many
         """
-        return _waiting.wait(self._list(prefix, after, limit, stale))
+        return self._list(prefix, after, limit, stale).wait()
 
     async def list_async(
         self,
@@ -280,19 +280,19 @@ class Client(_library.HasHandle):
         stale: bool = False,
     ) -> builtins.list[Key]:
         """Like `list`."""
-        return await _waiting.wait_async(self._list(prefix, after, limit, stale))
+        return await self._list(prefix, after, limit, stale).wait_async()
 
     def request_release(
         self, key: str | bytes, token: int, reason: str = "", *, within: float = 10
     ) -> None:
         """Asks the holder with this token to release the key within so many seconds."""
-        _waiting.wait(self._request_release(key, token, reason, within))
+        self._request_release(key, token, reason, within).wait()
 
     async def request_release_async(
         self, key: str | bytes, token: int, reason: str = "", *, within: float = 10
     ) -> None:
         """Like `request_release`."""
-        await _waiting.wait_async(self._request_release(key, token, reason, within))
+        await self._request_release(key, token, reason, within).wait_async()
 
     def observe(
         self, key: str | bytes, *, unknown: Any = None, timeout: float | None = None
@@ -393,24 +393,23 @@ class Client(_library.HasHandle):
         encoded_key = text("key", key)
         return Lock(self, self._dispatcher, self._pool, encoded_key, wait_ms, options, notices)
 
-    def _get(self, key: str | bytes, stale: bool) -> Callable[[], builtins.list[Key]]:
-        get = functools.partial(_library.get, self._client, text("key", key), bool(stale), FOREVER)
-        return lambda: _keys.collect(lambda handler: get(handler, None))
+    def _get(self, key: str | bytes, stale: bool) -> Call[builtins.list[Key]]:
+        arguments = self._client, text("key", key), bool(stale)
+        return Call(self._dispatcher, keys_of, _library.begin_get, *arguments)
 
     def _list(
         self, prefix: str | bytes, after: str | bytes, limit: int | None, stale: bool
-    ) -> Callable[[], builtins.list[Key]]:
+    ) -> Call[builtins.list[Key]]:
         most = 0 if limit is None else _arguments.whole("limit", limit, 1, _NUMBER_MAX)
-        bounds = text("prefix", prefix), text("after", after), most
-        read = functools.partial(_library.list_keys, self._client, *bounds, bool(stale), FOREVER)
-        return lambda: _keys.collect(lambda handler: read(handler, None))
+        arguments = self._client, text("prefix", prefix), text("after", after), most, bool(stale)
+        return Call(self._dispatcher, keys_of, _library.begin_list, *arguments)
 
     def _request_release(
         self, key: str | bytes, token: int, reason: str, within: float
-    ) -> Callable[[], None]:
-        hold = text("key", key), _arguments.whole("token", token, 1, _NUMBER_MAX)
+    ) -> Call[None]:
+        hold = self._client, text("key", key), _arguments.whole("token", token, 1, _NUMBER_MAX)
         request = text("reason", reason), milliseconds("within", within)
-        return functools.partial(_library.request_release, self._client, *hold, *request, FOREVER)
+        return Call(self._dispatcher, None, _library.begin_request_release, *hold, *request)
 
 
 def _close(client: int, timeout_ms: int, closer: Closer) -> None:

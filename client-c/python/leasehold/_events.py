@@ -10,8 +10,10 @@ import asyncio
 import itertools
 import os
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from . import _library, _waiting
 from ._errors import Error
@@ -41,6 +43,9 @@ class Event(NamedTuple):
 
 Receiver = Callable[[Event], None]
 
+# Its receiver asks the library for the rest.
+_ANSWERED = Event(_library.ANSWERED)
+
 
 def on_loop(
     loop: asyncio.AbstractEventLoop,
@@ -51,14 +56,43 @@ def on_loop(
 
     closed: called instead if the loop is closed, so that nobody waits there
     """
+    mailbox = _mailboxes.get(loop) or _mailboxes.setdefault(loop, _Mailbox())
 
     def schedule(*arguments: Any) -> None:
-        try:
-            loop.call_soon_threadsafe(call, *arguments)
-        except RuntimeError:
+        if not mailbox.post(loop, call, arguments):
             closed()
 
     return schedule
+
+
+class _Mailbox:
+    """Calls on their way to an event loop. Waking the loop takes a system call, so they share one."""
+
+    def __init__(self) -> None:
+        self._calls: deque[tuple[Callable[..., Any], tuple[Any, ...]]] = deque()
+        self._is_announced = False
+
+    def post(self, loop: asyncio.AbstractEventLoop, call: Callable[..., Any], arguments: tuple[Any, ...]) -> bool:
+        """Returns False if the loop is closed."""
+        self._calls.append((call, arguments))
+        try:
+            if not self._is_announced or loop.is_closed():
+                self._is_announced = True
+                loop.call_soon_threadsafe(self._deliver, loop)
+        except RuntimeError:
+            self._calls.clear()
+            return False
+        return True
+
+    def _deliver(self, loop: asyncio.AbstractEventLoop) -> None:
+        # First, so that a call that is posted meanwhile is either found here or announced.
+        self._is_announced = False
+        while self._calls:
+            call, arguments = self._calls.popleft()
+            loop.call_soon(call, *arguments)
+
+
+_mailboxes: WeakKeyDictionary[asyncio.AbstractEventLoop, _Mailbox] = WeakKeyDictionary()
 
 
 class Dispatcher:
@@ -75,7 +109,8 @@ class Dispatcher:
         self._process = os.getpid()
         # Under gevent the thread is a greenlet, which must not wait inside the library. It waits for
         # a copy of the descriptor, because closing the client closes the original.
-        self._descriptor = os.dup(_library.fd(client)) if _waiting.is_green() else None
+        self.is_green = _waiting.is_green()
+        self._descriptor = os.dup(_library.fd(client)) if self.is_green else None
         self._thread = threading.Thread(target=self._run, name="leasehold-events", daemon=True)
         self._thread.start()
 
@@ -124,7 +159,7 @@ class Dispatcher:
         report = pointer.contents
         receiver = self._receivers.get(report.user)
         if receiver is not None:
-            receiver(_copy(report))
+            receiver(_ANSWERED if report.kind == _library.ANSWERED else _copy(report))
 
 
 def _copy(report: _library.EventReport) -> Event:

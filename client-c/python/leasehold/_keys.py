@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import struct
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from . import _library
+
+_CLAIM_SIZE = struct.calcsize(_library.CLAIM)
 
 
 class Claim(NamedTuple):
@@ -33,37 +36,44 @@ class Key(NamedTuple):
     age: float | None  # the greatest age of a stale read; None if that is unknown
 
 
-def collect(read: Callable[[Any], None]) -> list[Key]:
-    """Calls `read` with a `leasehold_key_handler`, and returns the keys that this gets."""
-    keys: list[Key] = []
-    read(_library.KeyHandler(lambda pointer, _: keys.append(_key(pointer.contents))))
-    return keys
+def keys_of(answer: _library.AnswerReport) -> list[Key]:
+    """Copies the keys of an answer.
+
+    A listing can have a hundred thousand, so this works on three copies in one piece each, and calls no
+    function of Python for a key.
+    """
+    base, texts = answer.texts, _library.copy(answer.texts, answer.texts_len)
+    make: Any = tuple.__new__
+    claims = [
+        make(Claim, (
+            texts[(at := label - base) : at + label_len].decode("utf-8", "replace"),
+            token,
+            texts[(at := value - base) : at + value_len],
+            shared != 0,
+            permits,
+            since_ms / 1000 or None,
+            None if remaining_ms < 0 else remaining_ms / 1000,
+        ))
+        for token, label, label_len, value, value_len, since_ms, remaining_ms, shared, permits
+        in _records(_library.CLAIM, _CLAIM_SIZE, answer.claims, answer.claims_len)
+    ]  # fmt: skip
+    end = 0
+    return [
+        make(Key, (
+            texts[(at := key - base) : at + key_len].decode(),
+            claims[end : (end := end + holders)],
+            claims[end : (end := end + waiters)],
+            holders_total,
+            waiters_total,
+            limit,
+            delays,
+            None if age_ms < 0 else age_ms / 1000,
+        ))
+        for key, key_len, holders, waiters, holders_total, waiters_total, limit, delays, age_ms
+        in _records(_library.KEY, answer.key_size, answer.keys, answer.keys_len)
+    ]  # fmt: skip
 
 
-def _key(report: _library.KeyReport) -> Key:
-    return Key(
-        _library.copy(report.key, report.key_len).decode(),
-        [_claim(report.holders[index]) for index in range(report.holders_len)],
-        [_claim(report.waiters[index]) for index in range(report.waiters_len)],
-        report.holders_total,
-        report.waiters_total,
-        report.limit,
-        report.delays,
-        _seconds(report.age_ms),
-    )
-
-
-def _claim(report: _library.ClaimReport) -> Claim:
-    return Claim(
-        _library.copy(report.label, report.label_len).decode(errors="replace"),
-        report.token,
-        _library.copy(report.value, report.value_len),
-        bool(report.shared),
-        report.permits,
-        _seconds(report.since_unix_ms) or None,
-        _seconds(report.remaining_ms),
-    )
-
-
-def _seconds(milliseconds: int) -> float | None:
-    return None if milliseconds < 0 else milliseconds / 1000
+def _records(fields: str, size: int, start: int | None, count: int) -> Iterator[tuple[Any, ...]]:
+    """The first fields of each struct of an array."""
+    return struct.iter_unpack(f"{fields}{size - struct.calcsize(fields)}x", _library.copy(start, count * size))

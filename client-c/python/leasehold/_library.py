@@ -34,7 +34,7 @@ GRANTED, FAILED, AT_RISK, SAFE, LOST, RELEASE_REQUESTED = 1, 2, 3, 4, 5, 6
 PARTITION, LEFT, WANTED = 7, 8, 9
 LEADER, NO_LEADER, LEADER_UNKNOWN = 10, 11, 12
 RESET, COMPLETE, HELD, ENDED, STALE, FRESH = 20, 21, 22, 23, 24, 25
-WATCH_FAILED = 30
+WATCH_FAILED, ANSWERED = 30, 31
 
 _SONAME = "libleasehold.so.0"
 
@@ -108,59 +108,50 @@ class GrantReport(ctypes.Structure):
     ]
 
 
-class ClaimReport(ctypes.Structure):
-    """`leasehold_claim`"""
+class AnswerReport(ctypes.Structure):
+    """`leasehold_answer`"""
 
     _fields_ = [
-        ("token", c_uint64),
-        ("label", c_void_p),
-        ("label_len", c_size_t),
-        ("value", c_void_p),
-        ("value_len", c_size_t),
-        ("since_unix_ms", c_int64),
-        ("remaining_ms", c_int64),
-        ("shared", c_uint32),
-        ("permits", c_uint32),
-        ("reserved", c_uint64 * 2),
+        ("keys", c_void_p),
+        ("keys_len", c_size_t),
+        ("key_size", c_size_t),
+        ("claims", c_void_p),
+        ("claims_len", c_size_t),
+        ("texts", c_void_p),
+        ("texts_len", c_size_t),
+        ("locks", c_void_p),
+        ("locks_len", c_size_t),
+        ("grant", POINTER(GrantReport)),
+        ("more", c_uint32),
+        ("ahead", c_uint32),
+        ("waiters", c_uint32),
+        ("reserved", c_uint32),
     ]
 
 
-class KeyReport(ctypes.Structure):
-    """`leasehold_key`"""
-
-    _fields_ = [
-        ("key", c_void_p),
-        ("key_len", c_size_t),
-        ("holders", POINTER(ClaimReport)),
-        ("holders_len", c_size_t),
-        ("waiters", POINTER(ClaimReport)),
-        ("waiters_len", c_size_t),
-        ("holders_total", c_uint32),
-        ("waiters_total", c_uint32),
-        ("limit", c_uint32),
-        ("delays", c_uint32),
-        ("age_ms", c_int64),
-        ("last_token", c_uint64),
-        ("last_code", c_int32),
-        ("shard", c_uint32),
-    ]
-
+# These two come in thousands, so they are read with `struct`. `x` skips a byte.
+# `leasehold_key`: key, key_len, holders_len, waiters_len, both totals, limit, delays, age_ms
+KEY = "PN8xN8xNIIIIq"
+# `leasehold_claim`: token, label, label_len, value, value_len, since_unix_ms, remaining_ms, shared, permits
+CLAIM = "QPNPNqqII16x"
 
 Handler = ctypes.CFUNCTYPE(None, POINTER(EventReport), c_void_p)
-KeyHandler = ctypes.CFUNCTYPE(None, POINTER(KeyReport), c_void_p)
 
 
-def _load() -> ctypes.CDLL:
+def _path() -> str:
     """The library in this package, or else the one that the system has installed."""
     own = Path(__file__).with_name(_SONAME)
-    return ctypes.CDLL(str(own) if own.exists() else _SONAME)
+    return str(own) if own.exists() else _SONAME
 
 
-_library = _load()
+_library = ctypes.CDLL(_path())
+# These never wait, so they keep the interpreter's lock. Getting it back would take longer than they do.
+_BRIEF = ("begin", "call_end", "remaining_ns", "token", "floor", "progress")
+_brief_library = ctypes.PyDLL(_path())
 
 
 def _function(name: str, result: Any, *arguments: Any) -> Any:
-    function = getattr(_library, f"leasehold_{name}")
+    function = getattr(_brief_library if name.startswith(_BRIEF) else _library, f"leasehold_{name}")
     function.restype, function.argtypes = result, arguments
     return function
 
@@ -175,6 +166,11 @@ def _checked(name: str, *arguments: Any) -> Callable[..., None]:
             raise _error(report)
 
     return call
+
+
+def _begun(name: str, *arguments: Any) -> Callable[..., None]:
+    """A function that begins a call. Its last arguments are `user` and the place for the handle."""
+    return _checked(f"begin_{name}", *arguments, c_size_t, POINTER(c_uint64))
 
 
 def _error(report: ErrorReport) -> Error:
@@ -198,16 +194,15 @@ wait_wanted = _checked("await_wanted", _HANDLE, c_int64)
 release = _checked("release", _HANDLE, c_int64)
 abandon = _checked("abandon", _HANDLE)
 restart = _checked("restart", _HANDLE)
-set_value = _checked("set_value", _HANDLE, c_char_p, c_size_t, c_int64)
-position = _checked("position", _HANDLE, c_int64, POINTER(c_uint32), POINTER(c_uint32))
-grant_of = _checked("grant_of", _HANDLE, c_size_t, c_int64, POINTER(GrantReport))
-request_release = _checked(
-    "request_release", _HANDLE, c_char_p, c_uint64, c_char_p, c_int64, c_int64
-)
-get = _checked("get", _HANDLE, c_char_p, c_uint32, c_int64, KeyHandler, c_void_p)
-list_keys = _checked(
-    "list", _HANDLE, c_char_p, c_char_p, c_size_t, c_uint32, c_int64, KeyHandler, c_void_p
-)
+begin_release = _begun("release", _HANDLE)
+begin_set_value = _begun("set_value", _HANDLE, c_char_p, c_size_t)
+begin_position = _begun("position", _HANDLE)
+begin_grant_of = _begun("grant_of", _HANDLE, c_size_t)
+begin_request_release = _begun("request_release", _HANDLE, c_char_p, c_uint64, c_char_p, c_int64)
+begin_get = _begun("get", _HANDLE, c_char_p, c_uint32)
+begin_list = _begun("list", _HANDLE, c_char_p, c_char_p, c_size_t, c_uint32)
+await_call = _checked("await_call", _HANDLE, c_int64, POINTER(POINTER(AnswerReport)))
+call_end = _function("call_end", c_int, _HANDLE, c_void_p)
 begin_join = _checked(
     "begin_join", _HANDLE, c_char_p, c_uint32, c_int64, c_int64, POINTER(Options), _RESULT
 )
@@ -223,6 +218,7 @@ progress = _function("progress", None, _HANDLE)
 wanted = _function("wanted", ctypes.c_bool, _HANDLE)
 place_thread = _function("place_thread", None, _HANDLE)
 fd = _function("fd", c_int, _HANDLE)
+token = _function("token", c_uint64, _HANDLE)
 floor = _function("floor", c_uint64, _HANDLE)
 _strerror = _function("strerror", c_char_p, c_int)
 _version = _function("version", c_char_p)

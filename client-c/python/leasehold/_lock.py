@@ -16,10 +16,11 @@ import queue
 import threading
 from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from . import _arguments, _callbacks, _library, _waiting
 from ._block import Block, check_entry
+from ._calls import Call, Result
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._turns import Turn
@@ -28,7 +29,7 @@ from ._users import Closer, Users
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
 _NOT_OWNER, _NOT_QUEUED, _BAD_HANDLE, _FORKED, _PENDING, _EXPIRED = 309, 312, 602, 603, 605, 610
-_SESSION_CLOSED = 611
+_CANCELLED, _SESSION_CLOSED = 316, 611
 
 # The handles that were in use when their client was closed. No later close confirms their ends.
 _outlasting: set[int] = set()
@@ -59,7 +60,9 @@ class Notices(NamedTuple):
 
     def check(self, *, may_be_async: bool) -> None:
         """Raises TypeError if one of them could not run."""
-        for name, callback in self._asdict().items():
+        for name, callback in zip(self._fields, self):
+            if callback is None:
+                continue
             _callbacks.check(name, callback, may_be_async=may_be_async)
             arguments = ("lock", "request") if name == "on_release_request" else ("lock",)
             _callbacks.check_parameters(name, callback, *arguments)
@@ -132,7 +135,7 @@ class Lock(_library.HasHandle):
         with self._requesting(blocks, is_async=False) as turn:
             turn.wait(self._wait_ms)
             self._begin(receive, turn)
-            self._take(outcomes.get())
+            self._take(self._outcome_at_hand() or outcomes.get())
         return self
 
     async def _acquire_async(self, blocks: int) -> Lock:
@@ -168,12 +171,19 @@ class Lock(_library.HasHandle):
     def release(self) -> None:
         """Gives the lock back. Raises LockLost if it had been lost before."""
         with self._releasing() as handle:
-            _waiting.wait(lambda: _release(handle))
+            if not self._is_plainly_held(handle):
+                return _waiting.wait(lambda: _release(handle))
+            with _confirming(handle):
+                self._call(None, _library.begin_release, handle).wait(_CONFIRMATION_MS / 1000)
 
     async def release_async(self) -> None:
         """Like `release`."""
         with self._releasing() as handle:
-            await _waiting.wait_async(lambda: _release(handle))
+            if not self._is_plainly_held(handle):
+                return await _waiting.wait_async(lambda: _release(handle))
+            with _confirming(handle):
+                release = self._call(None, _library.begin_release, handle)
+                await release.wait_async(_CONFIRMATION_MS / 1000)
 
     def abandon(self) -> None:
         """Gives the lock up after its work was interrupted, so that its lock-delay follows.
@@ -233,27 +243,31 @@ class Lock(_library.HasHandle):
 
     def set_value(self, value: str | bytes) -> None:
         """Replaces the value that others see, at most 4,096 bytes."""
-        _waiting.wait(lambda: self._set_value(value))
+        self._set_value(value).wait()
 
     async def set_value_async(self, value: str | bytes) -> None:
         """Like `set_value`."""
-        await _waiting.wait_async(lambda: self._set_value(value))
+        await self._set_value(value).wait_async()
 
     def slots(self) -> list[int]:
         """Which of a semaphore's permits these are, from 0 on. A resource fences slot by slot."""
-        return _waiting.wait(self._slots)
+        return self._call(_slots, _library.begin_grant_of, self._handle, 0).wait()
 
     async def slots_async(self) -> list[int]:
         """Like `slots`."""
-        return await _waiting.wait_async(self._slots)
+        return await self._call(_slots, _library.begin_grant_of, self._handle, 0).wait_async()
 
     def position(self) -> Position | None:
         """Where another thread or task waits for this Lock; None if it is not in the queue."""
-        return _waiting.wait(self._position)
+        with _unless_not_queued():
+            return self._call(_position, _library.begin_position, self._handle).wait()
+        return None
 
     async def position_async(self) -> Position | None:
         """Like `position`."""
-        return await _waiting.wait_async(self._position)
+        with _unless_not_queued():
+            return await self._call(_position, _library.begin_position, self._handle).wait_async()
+        return None
 
     def __enter__(self) -> Lock:
         return self._acquire(blocks=1)
@@ -344,24 +358,28 @@ class Lock(_library.HasHandle):
             raise
         return True
 
-    def _set_value(self, value: str | bytes) -> None:
+    def _call(self, read: Callable[..., Result] | None, *request: Any) -> Call[Result]:
+        return Call(self._dispatcher, read, *request)
+
+    def _set_value(self, value: str | bytes) -> Call[None]:
         encoded = _arguments.data("value", value)
-        _library.set_value(self._handle, encoded, len(encoded), _library.FOREVER)
+        return self._call(None, _library.begin_set_value, self._handle, encoded, len(encoded))
 
-    def _slots(self) -> list[int]:
-        grant = _library.GrantReport()
-        _library.grant_of(self._handle, 0, _library.FOREVER, grant)
-        return list(grant.slots[: grant.slots_len])
+    def _is_plainly_held(self, handle: int) -> bool:
+        """Whether a release can be a call: the lock is not lost, and its client still has events."""
+        return not self._dispatcher.is_closing and _library.remaining_ns(handle) > 0
 
-    def _position(self) -> Position | None:
-        ahead, waiters = ctypes.c_uint32(), ctypes.c_uint32()
+    def _outcome_at_hand(self) -> Event | None:
+        """Waits briefly in C, which saves a free key the hop through the dispatcher's thread."""
+        if self._dispatcher.is_green:
+            return None
         try:
-            _library.position(self._handle, _library.FOREVER, ahead, waiters)
+            _library.wait(self._handle, _waiting.DEAF_MS)
         except Error as error:
-            if error.code in (_NOT_QUEUED, _BAD_HANDLE):
-                return None
-            raise
-        return Position(ahead.value, waiters.value)
+            # The dispatcher reports these: it has taken the failure, or the client is closed.
+            is_reported = error.code in (_PENDING, _BAD_HANDLE, _CANCELLED)
+            return None if is_reported else Event(_library.FAILED, error=error)
+        return Event(_library.GRANTED, token=_library.token(self._handle))
 
     def _notice(self, event: Event, run: Callable[..., object]) -> None:
         """Handles news of a held lock. `run` gets a callback and its arguments."""
@@ -448,6 +466,39 @@ def _seconds(timeout: float | None) -> float | None:
     if timeout is None:
         return None
     return min(_arguments.milliseconds("timeout", timeout) / 1000, threading.TIMEOUT_MAX / 2)
+
+
+def _slots(answer: _library.AnswerReport) -> list[int]:
+    grant = answer.grant.contents
+    return list(grant.slots[: grant.slots_len])
+
+
+def _position(answer: _library.AnswerReport) -> Position:
+    return Position(answer.ahead, answer.waiters)
+
+
+@contextlib.contextmanager
+def _unless_not_queued() -> Iterator[None]:
+    try:
+        yield
+    except Error as error:
+        if error.code not in (_NOT_QUEUED, _BAD_HANDLE):
+            raise
+
+
+@contextlib.contextmanager
+def _confirming(handle: int) -> Iterator[None]:
+    """Judges the failure of a release that was begun while the lock was held."""
+    try:
+        yield
+    except Unavailable:
+        pass  # The library keeps trying, and at worst the lease runs out.
+    except Error as error:
+        # If the release has not begun, the lock is still there. A close confirms one that has.
+        if _library.token(handle):
+            _release(handle)
+        elif error.code != _BAD_HANDLE:
+            raise _lost(error) from None
 
 
 def check_handle(handle: int) -> None:

@@ -1,8 +1,8 @@
-"""Calls that wait inside the C library, made so that the program goes on meanwhile.
+"""Opening and closing a client, which wait inside the C library, made so that the program goes on meanwhile.
 
 Python handles signals on the main thread, and only while that runs Python code. So the main thread
-does not wait in C: another one does that for it. The same goes for the event loops of asyncio and
-gevent.
+does not wait in C for long: another one does that for it. The same goes for the event loops of asyncio
+and gevent.
 """
 
 from __future__ import annotations
@@ -21,6 +21,9 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
+
+# For how long a thread waits in C at a time, where it handles no signal.
+DEAF_MS = 10
 
 # One entry for each call that gives locks back. Unlike a condition, a set works across gevent, signals and forks.
 _before_exit: set[object] = set()

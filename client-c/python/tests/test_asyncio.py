@@ -2,6 +2,7 @@
 
 import asyncio
 import unittest
+from unittest import mock
 
 import leasehold
 
@@ -27,6 +28,19 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
         await asyncio.gather(*(work() for _ in range(50)))
         self.assertEqual(tokens, sorted(set(tokens)))
         self.assertEqual(len(tokens), 50)
+
+    async def test_no_call_starts_a_thread(self) -> None:
+        async def work(key: str) -> None:
+            async with self.client.lock(key) as lock:
+                await lock.set_value_async("new")
+                self.assertEqual((await self.client.get_async(key)).holders[0].value, b"new")
+                self.assertEqual(len(await self.client.list_async(key)), 1)
+
+        await work("asyncio/calls/first")
+        with mock.patch("_thread.start_new_thread") as start:
+            await asyncio.gather(*(work(f"asyncio/calls/{task:03}") for task in range(200)))
+        start.assert_not_called()
+        self.assertEqual(await self.client.list_async("asyncio/calls/"), [])
 
     async def test_a_block_never_runs_without_the_lock(self) -> None:
         async with self.client.lock("asyncio/held"):

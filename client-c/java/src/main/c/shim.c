@@ -17,8 +17,9 @@
 
 #define FUNCTIONS(F) \
     F(open_env) F(keep_alive) F(close) F(pool_open) F(begin) F(await) F(release) F(abandon) \
-    F(remaining_ns) F(progress) F(token) F(floor) F(wanted) F(set_value) F(grant_of) \
-    F(begin_join) F(restart) F(leave) F(get) F(list) F(observe) F(watch_prefix) F(watch_end) \
+    F(remaining_ns) F(progress) F(token) F(floor) F(wanted) F(begin_release) \
+    F(begin_set_value) F(begin_grant_of) F(begin_get) F(begin_list) F(await_call) F(call_end) \
+    F(begin_join) F(restart) F(leave) F(observe) F(watch_prefix) F(watch_end) \
     F(dispatch) F(strerror) F(place_thread) F(outlast_close)
 
 /* The functions of libleasehold, with the types that its header declares. */
@@ -194,23 +195,54 @@ METHOD(jlong, token, jlong lock) { return (jlong)c.token(HANDLE(lock, lock)); }
 METHOD(jlong, floor, jlong lock) { return (jlong)c.floor(HANDLE(lock, lock)); }
 METHOD(jboolean, wanted, jlong lock) { return c.wanted(HANDLE(lock, lock)); }
 
-METHOD(void, setValue, jlong lock, jbyteArray key, jbyteArray value) {
+/* ---- Calls ---------------------------------------------------------------------------------- */
+
+/* Begins a call, and returns its handle. */
+#define BEGIN(key, function, ...) \
+    leasehold_call call = {0}; \
+    leasehold_error error; \
+    c.function(__VA_ARGS__, USER(receiver), &call, &error); \
+    check(env, native, &error, key); \
+    return (jlong)call.id
+#define ANSWER(address) ((const leasehold_answer *)(intptr_t)(address))
+
+METHOD(jlong, beginRelease, jlong lock, jlong receiver) { BEGIN(NULL, begin_release, HANDLE(lock, lock)); }
+
+METHOD(jlong, beginSetValue, jlong lock, jbyteArray key, jbyteArray value, jlong receiver) {
     TEXT(shown, value);
-    leasehold_error error;
-    c.set_value(HANDLE(lock, lock), shown.bytes, shown.len, LEASEHOLD_FOREVER, &error);
-    check(env, native, &error, key);
+    BEGIN(key, begin_set_value, HANDLE(lock, lock), shown.bytes, shown.len);
 }
 
-METHOD(jcharArray, slots, jlong lock, jbyteArray key) {
-    leasehold_grant grant;
+METHOD(jlong, beginSlots, jlong lock, jbyteArray key, jlong receiver) {
+    BEGIN(key, begin_grant_of, HANDLE(lock, lock), 0);
+}
+
+METHOD(jlong, beginGet, jlong client, jbyteArray key, jlong receiver) {
+    TEXT(name, key);
+    BEGIN(key, begin_get, HANDLE(client, client), name.bytes, 0);
+}
+
+METHOD(jlong, beginList, jlong client, jbyteArray prefix, jlong receiver) {
+    TEXT(start, prefix);
+    BEGIN(prefix, begin_list, HANDLE(client, client), start.bytes, NULL, 0, 0);
+}
+
+METHOD(jlong, awaitCall, jlong call, jbyteArray key, jlong timeout_ms) {
+    const leasehold_answer *answer = NULL;
     leasehold_error error;
-    if (c.grant_of(HANDLE(lock, lock), 0, LEASEHOLD_FOREVER, &grant, &error)) {
+    if (c.await_call(HANDLE(call, call), timeout_ms, &answer, &error) != LEASEHOLD_PENDING)
         check(env, native, &error, key);
-        return NULL;
-    }
-    jsize count = (jsize)grant.slots_len;
+    return (jlong)(intptr_t)answer;
+}
+
+METHOD(jint, callCode, jlong call) { return c.await_call(HANDLE(call, call), 0, NULL, NULL); }
+METHOD(jint, endCall, jlong call) { return c.call_end(HANDLE(call, call), NULL); }
+
+METHOD(jcharArray, readSlots, jlong answer) {
+    const leasehold_grant *grant = ANSWER(answer)->grant;
+    jsize count = (jsize)grant->slots_len;
     jcharArray slots = (*env)->NewCharArray(env, count);
-    if (slots != NULL) (*env)->SetCharArrayRegion(env, slots, 0, count, grant.slots);
+    if (slots != NULL) (*env)->SetCharArrayRegion(env, slots, 0, count, grant->slots);
     return slots;
 }
 
@@ -265,8 +297,7 @@ static void add_claim(const listing *into, const leasehold_claim *claim, jboolea
     (*env)->DeleteLocalRef(env, value);
 }
 
-static void add_key(const leasehold_key *key, void *context) {
-    const listing *into = context;
+static void add_key(const listing *into, const leasehold_key *key) {
     JNIEnv *env = into->env;
     for (size_t i = 0; i < key->holders_len; i++) add_claim(into, &key->holders[i], JNI_TRUE);
     for (size_t i = 0; i < key->waiters_len; i++) add_claim(into, &key->waiters[i], JNI_FALSE);
@@ -277,22 +308,34 @@ static void add_key(const leasehold_key *key, void *context) {
     (*env)->DeleteLocalRef(env, name);
 }
 
-METHOD(void, get, jlong client, jbyteArray key, jobject object) {
-    TEXT(name, key);
+METHOD(void, readKeys, jlong answer, jobject object) {
     listing into = {.env = env, .object = object};
-    leasehold_error error;
     if (!find_methods(&into)) return;
-    c.get(HANDLE(client, client), name.bytes, 0, LEASEHOLD_FOREVER, add_key, &into, &error);
-    check(env, native, &error, key);
+    for (size_t i = 0; i < ANSWER(answer)->keys_len; i++) add_key(&into, leasehold_key_at(ANSWER(answer), i));
 }
 
-METHOD(void, list, jlong client, jbyteArray prefix, jobject object) {
-    TEXT(start, prefix);
-    listing into = {.env = env, .object = object};
-    leasehold_error error;
-    if (!find_methods(&into)) return;
-    c.list(HANDLE(client, client), start.bytes, NULL, 0, 0, LEASEHOLD_FOREVER, add_key, &into, &error);
-    check(env, native, &error, prefix);
+/* An installed shim also serves the jar of the last release, which makes these calls on threads of its own. */
+#define AWAITED(begin, key, read) \
+    jlong call = begin, answer = call ? java_awaitCall(env, native, call, key, LEASEHOLD_FOREVER) : 0; \
+    if (answer) read; \
+    java_endCall(env, native, call)
+
+METHOD(void, get, jlong client, jbyteArray key, jobject into) {
+    AWAITED(java_beginGet(env, native, client, key, 0), key, java_readKeys(env, native, answer, into));
+}
+
+METHOD(void, list, jlong client, jbyteArray prefix, jobject into) {
+    AWAITED(java_beginList(env, native, client, prefix, 0), prefix, java_readKeys(env, native, answer, into));
+}
+
+METHOD(void, setValue, jlong lock, jbyteArray key, jbyteArray value) {
+    AWAITED(java_beginSetValue(env, native, lock, key, value, 0), key, (void)0);
+}
+
+METHOD(jcharArray, slots, jlong lock, jbyteArray key) {
+    jcharArray slots = NULL;
+    AWAITED(java_beginSlots(env, native, lock, key, 0), key, slots = java_readSlots(env, native, answer));
+    return slots;
 }
 
 /* ---- Watches and events --------------------------------------------------------------------- */
@@ -380,13 +423,23 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(token, "(J)J"),
     ENTRY(floor, "(J)J"),
     ENTRY(wanted, "(J)Z"),
+    ENTRY(beginRelease, "(JJ)J"),
+    ENTRY(beginSetValue, "(J[B[BJ)J"),
+    ENTRY(beginSlots, "(J[BJ)J"),
+    ENTRY(beginGet, "(J[BJ)J"),
+    ENTRY(beginList, "(J[BJ)J"),
+    ENTRY(awaitCall, "(J[BJ)J"),
+    ENTRY(callCode, "(J)I"),
+    ENTRY(endCall, "(J)I"),
+    ENTRY(readSlots, "(J)[C"),
+    ENTRY(readKeys, "(JLjava/lang/Object;)V"),
+    ENTRY(get, "(J[BLjava/lang/Object;)V"),
+    ENTRY(list, "(J[BLjava/lang/Object;)V"),
     ENTRY(setValue, "(J[B[B)V"),
     ENTRY(slots, "(J[B)[C"),
     ENTRY(join, "(J[BIJJJJJ)J"),
     ENTRY(restart, "(J)I"),
     ENTRY(leave, "(J)I"),
-    ENTRY(get, "(J[BLjava/lang/Object;)V"),
-    ENTRY(list, "(J[BLjava/lang/Object;)V"),
     ENTRY(observe, "(J[BJ)J"),
     ENTRY(watch, "(J[B[BJ)J"),
     ENTRY(endWatch, "(J)I"),

@@ -1,10 +1,8 @@
 package leasehold;
 
-import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
-import leasehold.Tasks.Task;
 
 /**
  * The future of a call, or a stage derived from it. If the user completes it, the call is cancelled.
@@ -19,9 +17,6 @@ final class AsyncCall<T> extends CompletableFuture<T> {
     /** Whoever changes the origin's state first decides whether the outcome is delivered. */
     private final AtomicInteger state = new AtomicInteger(OPEN);
     private volatile Runnable cancellation;
-    // What the call of completedBy has returned or thrown.
-    private T outcome;
-    private Throwable thrown;
 
     AsyncCall() {
         origin = this;
@@ -53,19 +48,6 @@ final class AsyncCall<T> extends CompletableFuture<T> {
         }
     }
 
-    /** Returns a task that makes a call, and then has an executor complete this future. */
-    Runnable completedBy(Callable<T> call, CallbackExecutor executor) {
-        var report = new Task(this::report);
-        return () -> {
-            try {
-                outcome = call.call();
-            } catch (Throwable e) {
-                thrown = e;
-            }
-            executor.submit(report);
-        };
-    }
-
     @Override
     public <U> CompletableFuture<U> newIncompleteFuture() {
         return new AsyncCall<>(origin);
@@ -84,14 +66,6 @@ final class AsyncCall<T> extends CompletableFuture<T> {
     @Override
     public boolean completeExceptionally(Throwable failure) {
         return preempt(() -> super.completeExceptionally(failure));
-    }
-
-    private void report() {
-        if (thrown == null) {
-            deliver(outcome);
-        } else {
-            fail(thrown);
-        }
     }
 
     private boolean isPreempted() {

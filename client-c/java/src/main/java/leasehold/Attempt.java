@@ -10,7 +10,7 @@ import leasehold.Tasks.Task;
  */
 final class Attempt {
     /** A platform thread first waits this long in C, which saves the hop through the dispatcher. */
-    private static final long DIRECT_WAIT_MILLIS = 10;
+    static final long DIRECT_WAIT_MILLIS = 10;
 
     private final LockRequest request;
     private final Dispatcher dispatcher;

@@ -2,12 +2,9 @@ package leasehold;
 
 import java.time.Duration;
 import java.util.List;
-import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutorService;
 import java.util.concurrent.FutureTask;
-import java.util.concurrent.RejectedExecutionException;
-import java.util.concurrent.TimeUnit;
+import java.util.function.Supplier;
 
 /**
  * A connection to a cluster. One client serves all threads of a program.
@@ -26,23 +23,16 @@ import java.util.concurrent.TimeUnit;
 public final class Client implements AutoCloseable {
     static final long CONFIRMATION_MILLIS = 5000;
 
-    private static final long QUEUE_NANOS = TimeUnit.SECONDS.toNanos(10);
-
     final long handle;
     final long ttlMillis;
     final long pool;
     final Dispatcher dispatcher;
-    /** Separate from the calls, so that blocked reads delay no release. */
-    final ExecutorService releases;
 
-    private final ExecutorService calls;
     private final Object closing = new Object();
 
     private Client(long handle, long ttlMillis) {
         this.handle = handle;
         this.ttlMillis = ttlMillis;
-        releases = PlacedPool.direct("leasehold-release", handle, 64);
-        calls = PlacedPool.queued("leasehold-call", handle, 32);
         pool = Native.openPool(handle, ttlMillis);
         dispatcher = new Dispatcher(handle, ttlMillis);
     }
@@ -186,7 +176,8 @@ public final class Client implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public Key get(String key) throws InterruptedException {
-        return call(() -> Listing.get(handle, key));
+        Threads.checkInterrupt();
+        return beginGet(key).await();
     }
 
     /**
@@ -194,7 +185,7 @@ public final class Client implements AutoCloseable {
      * @param key the key to read
      */
     public CompletableFuture<Key> getAsync(String key) {
-        return callAsync(() -> Listing.get(handle, key));
+        return futureOf(() -> beginGet(key));
     }
 
     /**
@@ -203,7 +194,8 @@ public final class Client implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public List<Key> list(String prefix) throws InterruptedException {
-        return call(() -> Listing.list(handle, prefix));
+        Threads.checkInterrupt();
+        return beginList(prefix).await();
     }
 
     /**
@@ -211,7 +203,7 @@ public final class Client implements AutoCloseable {
      * @param prefix selects the keys
      */
     public CompletableFuture<List<Key>> listAsync(String prefix) {
-        return callAsync(() -> Listing.list(handle, prefix));
+        return futureOf(() -> beginList(prefix));
     }
 
     /**
@@ -241,62 +233,24 @@ public final class Client implements AutoCloseable {
         }
     }
 
-    /** Releases a lock, and waits for the confirmation if a thread is available for that. */
-    int release(long lock) {
-        if (!Threads.isVirtual()) {
-            return Native.release(lock, CONFIRMATION_MILLIS);
-        }
-        try {
-            return Threads.callUninterruptibly(
-                    releases, new FutureTask<>(() -> Native.release(lock, CONFIRMATION_MILLIS)));
-        } catch (RejectedExecutionException | VirtualMachineError e) {
-            return Native.release(lock, 0);
-        }
+    private Call<Key> beginGet(String key) {
+        byte[] encoded = Arguments.encoded("key", key);
+        return new Call<>(dispatcher, encoded, answer -> Listing.of(answer).get(0))
+                .begin(receiver -> Native.beginGet(handle, encoded, receiver));
     }
 
-    /** Makes a blocking C call on a thread of the pool. */
-    <T> T call(Callable<T> call) throws InterruptedException {
-        Threads.checkInterrupt();
-        var task = new FutureTask<>(unlessLate(call));
-        try {
-            execute(task);
-            return Threads.await(task);
-        } finally {
-            task.cancel(false); // After an interrupt, a call that is still queued is skipped.
-        }
+    private Call<List<Key>> beginList(String prefix) {
+        byte[] encoded = Arguments.encoded("prefix", prefix);
+        return new Call<>(dispatcher, encoded, Listing::of)
+                .begin(receiver -> Native.beginList(handle, encoded, receiver));
     }
 
-    private <T> CompletableFuture<T> callAsync(Callable<T> call) {
-        var future = new AsyncCall<T>();
-        var task = new FutureTask<>(future.completedBy(unlessLate(call), dispatcher.callbacks), null);
-        future.onCancel(() -> task.cancel(false));
+    private static <T> CompletableFuture<T> futureOf(Supplier<Call<T>> begin) {
         try {
-            execute(task);
-        } catch (LeaseholdException | OutOfMemoryError e) {
-            future.completeExceptionally(e);
+            return begin.get().future();
+        } catch (RuntimeException e) {
+            return CompletableFuture.failedFuture(e);
         }
-        return future;
-    }
-
-    private void execute(Runnable task) {
-        try {
-            calls.execute(task);
-        } catch (RejectedExecutionException e) {
-            throw Failure.closed("client").toException(null);
-        }
-    }
-
-    /** In an outage, queued calls fail together instead of in turn. */
-    private <T> Callable<T> unlessLate(Callable<T> call) {
-        long queuedAt = System.nanoTime();
-        return () -> {
-            dispatcher.checkRunning();
-            if (System.nanoTime() - queuedAt > QUEUE_NANOS) {
-                throw new Failure(ErrorCode.BUSY, "busy: earlier calls still wait for the cluster")
-                        .toException(null);
-            }
-            return call.call();
-        };
     }
 
     private void closeHere() {
@@ -312,7 +266,5 @@ public final class Client implements AutoCloseable {
         if (wasInterrupted) {
             Thread.currentThread().interrupt();
         }
-        calls.shutdown();
-        releases.shutdown();
     }
 }

@@ -159,7 +159,7 @@ public final class Group implements AutoCloseable {
     public void close() {
         leave();
         if (hasStarted.get()) {
-            Threads.awaitUninterruptibly(left);
+            Threads.awaitUninterruptibly(left, Long.MAX_VALUE);
         }
     }
 

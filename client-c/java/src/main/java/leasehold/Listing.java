@@ -6,7 +6,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 
-/** Reads keys with a blocking call. The shim adds the claims of each key, and then the key. */
+/** Copies the keys of an answer. The shim adds the claims of each key, and then the key. */
 final class Listing {
     private final List<Key> keys = new ArrayList<>();
     private final List<Claim> holders = new ArrayList<>();
@@ -14,15 +14,10 @@ final class Listing {
 
     private Listing() {}
 
-    static Key get(long client, String key) {
+    /** Takes the address of a {@code leasehold_answer}. */
+    static List<Key> of(long answer) {
         var listing = new Listing();
-        Native.get(client, Arguments.encoded("key", key), listing);
-        return listing.keys.get(0);
-    }
-
-    static List<Key> list(long client, String prefix) {
-        var listing = new Listing();
-        Native.list(client, Arguments.encoded("prefix", prefix), listing);
+        Native.readKeys(answer, listing);
         return List.copyOf(listing.keys);
     }
 

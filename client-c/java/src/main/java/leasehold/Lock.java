@@ -4,7 +4,6 @@ import java.nio.CharBuffer;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.RejectedExecutionException;
 import java.util.function.Supplier;
 
 /**
@@ -155,7 +154,10 @@ public final class Lock extends Hold implements AutoCloseable {
      */
     public List<Integer> slots() throws InterruptedException {
         check();
-        char[] slots = client.call(() -> Native.slots(handle, Text.encode(key())));
+        Threads.checkInterrupt();
+        byte[] key = Text.encode(key());
+        char[] slots = new Call<>(client.dispatcher, key, Native::readSlots)
+                .begin(receiver -> Native.beginSlots(handle, key, receiver)).await();
         return CharBuffer.wrap(slots).chars().boxed().toList();
     }
 
@@ -181,11 +183,11 @@ public final class Lock extends Hold implements AutoCloseable {
     public void setValue(byte[] value) throws InterruptedException {
         byte[] copy = Objects.requireNonNull(value, "value").clone();
         check();
+        Threads.checkInterrupt();
+        byte[] key = Text.encode(key());
         try {
-            client.call(() -> {
-                Native.setValue(handle, Text.encode(key()), copy);
-                return null;
-            });
+            new Call<Void>(client.dispatcher, key, null)
+                    .begin(receiver -> Native.beginSetValue(handle, key, copy, receiver)).await();
         } catch (LeaseholdException e) {
             check(); // The end of the lock explains any failure.
             throw e;
@@ -196,36 +198,40 @@ public final class Lock extends Hold implements AutoCloseable {
      * Releases the lock, even if the thread is interrupted. Further calls do nothing.
      *
      * <p>This waits up to 5 seconds for the cluster's confirmation, and then leaves the release to
-     * the background. A virtual thread does not wait if 64 others of this client already do.
+     * the background.
      *
      * @throws LockLostException if the lock had been lost, so that somebody else may have held it
      */
     @Override
     public void close() {
         if (markClosed()) {
-            finish(mustAbandon() ? Native.abandon(handle) : client.release(handle));
+            // A virtual thread must not wait in C.
+            Call<Void> call = Threads.isVirtual() ? beginRelease() : null;
+            finish(call == null ? release(Client.CONFIRMATION_MILLIS) : call.awaitCode(Client.CONFIRMATION_MILLIS));
         }
     }
 
     /**
      * {@return a future for {@link #close}} The lock ends now, even if you cancel the future. The
-     * future does not wait for the confirmation if 64 others of this client already do.
+     * future waits for the confirmation until the cluster has been silent for 10 seconds.
      */
     public CompletableFuture<Void> closeAsync() {
         if (!markClosed()) {
             return CompletableFuture.completedFuture(null);
         }
+        Call<Void> call = beginRelease();
+        if (call != null) {
+            return call.complete(new AsyncCall<>(), () -> finish(call.code()));
+        }
+        if (isLostToClose()) {
+            // A closed client has no events, so a thread must wait.
+            return CompletableFuture.supplyAsync(() -> finish(release(Client.CONFIRMATION_MILLIS)),
+                    task -> client.dispatcher.callbacks.submit(new Tasks.Task(task)));
+        }
         try {
-            var future = new AsyncCall<Void>();
-            client.releases.execute(future.completedBy(
-                    () -> release(Client.CONFIRMATION_MILLIS), client.dispatcher.callbacks));
-            return future;
-        } catch (RejectedExecutionException | VirtualMachineError e) {
-            try {
-                return CompletableFuture.completedFuture(release(0));
-            } catch (LockLostException lost) {
-                return CompletableFuture.failedFuture(lost);
-            }
+            return CompletableFuture.completedFuture(finish(release(0)));
+        } catch (LockLostException lost) {
+            return CompletableFuture.failedFuture(lost);
         }
     }
 
@@ -313,13 +319,22 @@ public final class Lock extends Hold implements AutoCloseable {
         return isLost() && !isLostToClose();
     }
 
-    private Void release(long timeoutMillis) {
-        finish(mustAbandon() ? Native.abandon(handle) : Native.release(handle, timeoutMillis));
-        return null;
+    /** Returns null if the lock is lost, the client has no more events, or the heap is full. */
+    private Call<Void> beginRelease() {
+        try {
+            return isLost() ? null : new Call<Void>(client.dispatcher, null, null)
+                    .begin(receiver -> Native.beginRelease(handle, receiver));
+        } catch (RuntimeException | VirtualMachineError e) {
+            return null;
+        }
+    }
+
+    private int release(long timeoutMillis) {
+        return mustAbandon() ? Native.abandon(handle) : Native.release(handle, timeoutMillis);
     }
 
     /** Takes the result of the release. */
-    private void finish(int code) {
+    private Void finish(int code) {
         cleanUp();
         if (isLost()) {
             throw lost();
@@ -328,6 +343,7 @@ public final class Lock extends Hold implements AutoCloseable {
         if (Failure.isLoss(code)) {
             throw Failure.of(code).toException(key());
         }
+        return null;
     }
 
     private <T> CompletableFuture<T> notification(Signal signal, Supplier<T> value) {

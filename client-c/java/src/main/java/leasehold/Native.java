@@ -57,9 +57,29 @@ final class Native {
 
     static native boolean wanted(long lock);
 
-    static native void setValue(long lock, byte[] key, byte[] value);
+    // These return the handle of a call.
 
-    static native char[] slots(long lock, byte[] key);
+    static native long beginRelease(long lock, long receiver);
+
+    static native long beginSetValue(long lock, byte[] key, byte[] value, long receiver);
+
+    static native long beginSlots(long lock, byte[] key, long receiver);
+
+    static native long beginGet(long client, byte[] key, long receiver);
+
+    static native long beginList(long client, byte[] prefix, long receiver);
+
+    /** Returns the address of the answer, which is valid until {@link #endCall}, or 0 if there is none yet. */
+    static native long awaitCall(long call, byte[] key, long timeout);
+
+    /** Ends a call that has an answer. */
+    static native int callCode(long call);
+
+    static native int endCall(long call);
+
+    static native char[] readSlots(long answer);
+
+    static native void readKeys(long answer, Object listing);
 
     static native long join(long client, byte[] name, int partitions, long ttl, long grace,
             long lockDelay, long progressTimeout, long receiver);
@@ -67,10 +87,6 @@ final class Native {
     static native int restart(long partition);
 
     static native int leave(long group);
-
-    static native void get(long client, byte[] key, Object listing);
-
-    static native void list(long client, byte[] prefix, Object listing);
 
     static native long observe(long client, byte[] key, long receiver);
 

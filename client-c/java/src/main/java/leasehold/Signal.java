@@ -13,7 +13,10 @@ final class Signal {
 
     /** Has the executor run an action when the signal fires, or now if it has fired. */
     void then(Runnable action) {
-        var task = new Task(action);
+        then(new Task(action));
+    }
+
+    void then(Task task) {
         if (!waiting.add(task)) {
             executor.submit(task);
         }

@@ -59,11 +59,11 @@ final class Threads {
     }
 
     /** Leaves the interrupt status as it is. */
-    static void awaitUninterruptibly(CountDownLatch latch) {
+    static void awaitUninterruptibly(CountDownLatch latch, long nanos) {
         boolean wasInterrupted = false;
-        while (latch.getCount() > 0) {
+        for (long end = System.nanoTime() + nanos; latch.getCount() > 0 && end - System.nanoTime() > 0; ) {
             try {
-                latch.await();
+                latch.await(end - System.nanoTime(), TimeUnit.NANOSECONDS);
             } catch (InterruptedException e) {
                 wasInterrupted = true;
             }

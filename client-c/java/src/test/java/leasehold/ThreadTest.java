@@ -318,6 +318,26 @@ final class ThreadTest extends Fixture {
         eventually(() -> other.list(key).isEmpty());
     }
 
+    @Test
+    void everyReleaseWaitsForItsConfirmationWithoutAThread() throws Exception {
+        var locks = new ArrayList<Lock>();
+        for (int i = 0; i < 200; i++) {
+            locks.add(client.lock(key + i));
+        }
+        int threads = Thread.getAllStackTraces().size();
+        List<CompletableFuture<Void>> releases;
+        node.pause();
+        try {
+            releases = locks.stream().map(Lock::closeAsync).toList();
+            assertTrue(Thread.getAllStackTraces().size() < threads + 10);
+            assertTrue(releases.stream().noneMatch(CompletableFuture::isDone));
+        } finally {
+            node.resume();
+        }
+        releases.forEach(CompletableFuture::join);
+        assertEquals(List.of(), other.list(key));
+    }
+
     private static void withBusyCarriers(Executable action) throws Throwable {
         int carriers = Integer.getInteger("jdk.virtualThreadScheduler.parallelism");
         var spinning = new CountDownLatch(carriers);
