@@ -3,6 +3,7 @@
 //! A node's certificate names its role and its cluster, not its address, so any address will do.
 
 mod fork;
+mod socket;
 
 use std::future::poll_fn;
 use std::io;
@@ -25,6 +26,7 @@ use tokio_rustls::rustls::{
 };
 
 use self::fork::without_fork;
+pub(crate) use self::socket::Socket;
 use crate::config::{Config, TlsFiles, anchored};
 use crate::error::{Error, Failure, invalid_config};
 
@@ -86,10 +88,11 @@ impl Tls {
     }
 
     /// Does the client's side of the handshake.
-    pub(crate) async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<Socket>> {
         let connector = TlsConnector::from(Arc::clone(&self.config));
         // In a block, because `connect` computes its first step before it is polled.
-        let mut handshake = pin!(async { connector.connect(self.node.clone(), stream).await });
+        let mut handshake =
+            pin!(async { connector.connect(self.node.clone(), Socket(stream)).await });
         let steps = poll_fn(|context| without_fork(|| handshake.as_mut().poll(context)));
         in_turns(steps).await.map_err(|error| match error.kind() {
             // A node that uses TLS says why it refuses a client.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dial::{self, Greeted, Stream};
 use super::keyring::Keys;
-use super::write::{self, Outlet, Writers};
+use super::write::{self, Outlet};
 use super::{Engine, Inner};
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
@@ -179,12 +179,12 @@ async fn serve_stream(
     let exchanging = async {
         match stream {
             Stream::Plain(stream) => {
-                exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
+                exchange(engine, conn, addr, stream.into_split(), greeting).await
             }
             #[cfg(feature = "tls-no-provider")]
             Stream::Tls(stream) => {
                 let halves = tokio::io::split(stream);
-                exchange(engine, conn, addr, halves, Writers::TaskOnly, greeting).await
+                exchange(engine, conn, addr, halves, greeting).await
             }
         }
     };
@@ -217,7 +217,6 @@ async fn exchange(
     conn: ConnId,
     addr: &str,
     (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Send + 'static),
-    writers: Writers,
     greeting: Option<Greeting>,
 ) -> io::Result<()> {
     engine.enter(|inner, now| {
@@ -230,7 +229,7 @@ async fn exchange(
     shielded(|| tracing::info!(addr, "connected"));
     tokio::select! {
         ended = read(engine, conn, reader) => ended,
-        ended = write::run(engine, conn, writer, writers) => ended,
+        ended = write::run(engine, conn, writer) => ended,
         never = dial::prefetch(engine) => never,
     }
 }

@@ -29,7 +29,7 @@ const HELLO_READ_LEN: usize = 1024;
 pub(super) enum Stream {
     Plain(TcpStream),
     #[cfg(feature = "tls-no-provider")]
-    Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
+    Tls(Box<tokio_rustls::client::TlsStream<crate::tls::Socket>>),
 }
 
 impl Stream {
@@ -37,7 +37,7 @@ impl Stream {
         match self {
             Self::Plain(stream) => stream.as_raw_fd(),
             #[cfg(feature = "tls-no-provider")]
-            Self::Tls(stream) => stream.get_ref().0.as_raw_fd(),
+            Self::Tls(stream) => stream.get_ref().0.0.as_raw_fd(),
         }
     }
 }

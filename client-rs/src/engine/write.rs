@@ -126,30 +126,17 @@ impl Writer {
     }
 }
 
-/// Who may write to a stream.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Writers {
-    Any,
-    /// For TLS, which writes with `writev`. That raises SIGPIPE on a broken connection, and only the
-    /// client's own thread in a C program blocks this signal.
-    #[cfg(any(test, feature = "tls-no-provider"))]
-    TaskOnly,
-}
-
 /// Writes a connection's output until that fails.
 pub(super) async fn run(
     engine: &Engine,
     conn: ConnId,
     stream: impl AsyncWrite + Send + 'static,
-    writers: Writers,
 ) -> io::Result<()> {
     let (stream, bytes) = (Box::pin(stream), Vec::new());
     let writer = Writer { conn, stream, bytes, written: 0, last: Poll::Pending };
     let writer = Arc::new(Mutex::new(writer));
     let wake = engine.lock().links.get_mut(&conn).map(|link| {
-        if writers == Writers::Any {
-            link.outlet.writer = Arc::downgrade(&writer);
-        }
+        link.outlet.writer = Arc::downgrade(&writer);
         Arc::clone(&link.outlet.wake)
     });
     let Some(wake) = wake else { return Ok(()) };
@@ -182,7 +169,7 @@ mod tests {
         CallRequest { shard: None, request: Request::Ping, timeout: Duration::from_mins(1) };
 
     /// Returns an engine with a connection that writes to `stream`: a hello and a ping so far.
-    fn connected(stream: impl AsyncWrite + Send + 'static, writers: Writers) -> Arc<Engine> {
+    fn connected(stream: impl AsyncWrite + Send + 'static) -> Arc<Engine> {
         let config = Config::new(ADDR).expect("valid").attempt_timeout(Duration::from_mins(1));
         let engine = Engine::start(&config, 1, None).expect("a timer");
         let mut hello = Vec::new();
@@ -197,7 +184,7 @@ mod tests {
             conn
         });
         let served = Arc::clone(&engine);
-        tokio::spawn(async move { run(&served, conn, stream, writers).await });
+        tokio::spawn(async move { run(&served, conn, stream).await });
         engine
     }
 
@@ -225,7 +212,7 @@ mod tests {
     async fn the_task_writes_in_order_what_a_caller_could_not() {
         // It has room for one ping and a half.
         let (near, mut far) = tokio::io::duplex(30);
-        let (engine, mut decoder) = (connected(near, Writers::Any), Decoder::new(CLIENT_BODY_MAX));
+        let (engine, mut decoder) = (connected(near), Decoder::new(CLIENT_BODY_MAX));
         read_up_to(&mut far, &mut decoder, [1, 2]).await;
         for round in 0..10 {
             for _ in 0..5 {
@@ -260,22 +247,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_writes_a_lone_request_itself_unless_only_the_task_may() {
-        for (writers, by_caller) in [(Writers::Any, true), (Writers::TaskOnly, false)] {
-            let (sender, mut writes) = tokio::sync::mpsc::unbounded_channel();
-            let engine = connected(Counting(sender), writers);
-            writes.recv().await.expect("the hello");
-            ping(&engine, false);
-            assert_eq!(!writes.is_empty(), by_caller);
-            writes.recv().await.expect("the ping");
-        }
+    async fn a_caller_writes_a_lone_request_itself() {
+        let (sender, mut writes) = tokio::sync::mpsc::unbounded_channel();
+        let engine = connected(Counting(sender));
+        writes.recv().await.expect("the hello");
+        ping(&engine, false);
+        assert!(!writes.is_empty());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn the_requests_of_tasks_that_are_ready_share_a_write() {
         const TASKS: usize = 32;
         let (sender, mut writes) = tokio::sync::mpsc::unbounded_channel();
-        let engine = connected(Counting(sender), Writers::Any);
+        let engine = connected(Counting(sender));
         writes.recv().await.expect("the hello");
         tokio::spawn(async move {
             for engine in vec![engine; TASKS] {
