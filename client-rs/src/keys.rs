@@ -1,10 +1,13 @@
 //! Reading keys: who holds them, and who waits.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::future::IntoFuture;
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
+use futures_util::future::try_join_all;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
@@ -147,12 +150,12 @@ impl IntoFuture for GetKey {
             let shard = client.shard_of(&key);
             let request = GetRequest { key, holders_after, freshness, timeout_ms: 0 };
             let page = read(&client, shard, Request::Get(request)).await?;
-            states(page).pop().ok_or_else(|| unexpected_reply().into())
+            states(page).next().ok_or_else(|| unexpected_reply().into())
         })
     }
 }
 
-/// A listing of keys. It is read shard by shard, in pages of 256 keys; each page is consistent in
+/// A listing of keys. Each shard is read in pages of 256 keys; each page is consistent in
 /// itself.
 #[derive(Clone, Debug)]
 #[must_use = "a listing does nothing until it is awaited"]
@@ -191,62 +194,89 @@ impl ListKeys {
         self
     }
 
+    /// Merges the shards' pages. When one runs out, all shards that are low on keys are read at once.
     async fn run(self) -> Result<KeyPage, Error> {
         check_page(&self.prefix, &self.after)?;
-        let (mut lowest, mut more) = (LowestKeys::default(), false);
-        for shard in (0..self.client.shards()).map(ShardId) {
-            more |= self.shard(shard, &mut lowest).await?;
-        }
-        more |= lowest.cutoff.is_some();
-        Ok(KeyPage { keys: lowest.keys.into_values().collect(), more })
-    }
-
-    /// Reads a shard until its further keys cannot be in the listing. Returns whether it has more.
-    async fn shard(&self, shard: ShardId, lowest: &mut LowestKeys) -> Result<bool, Error> {
-        let (mut count, mut after) = (0, self.after.clone());
-        while count < self.limit && lowest.admits(&after) {
-            let limit = (self.limit - count).min(PAGE_LEN_MAX as usize) as u32;
-            let (prefix, freshness) = (self.prefix.clone(), self.freshness);
-            let request = ListRequest { shard, prefix, after, limit, freshness, timeout_ms: 0 };
-            let page = read(&self.client, shard, Request::List(request)).await?;
-            let next = page.keys.last().filter(|_| page.more).map(|last| last.key.clone());
-            count += page.keys.len();
-            for state in states(page) {
-                lowest.insert(state, self.limit, self.max_bytes);
+        let unread =
+            |shard| Rest { shard: ShardId(shard), keys: VecDeque::new(), page_len: 0, more: true };
+        let mut rests: BinaryHeap<_> = (0..self.client.shards()).map(unread).collect();
+        let (mut keys, mut bytes) = (Vec::<KeyState>::new(), 0);
+        loop {
+            let Some(mut rest) = rests.peek_mut() else { return Ok(KeyPage { keys, more: false }) };
+            if keys.len() == self.limit {
+                return Ok(KeyPage { keys, more: true });
             }
-            let Some(next) = next else { return Ok(false) };
-            after = next.into_bytes();
+            let Some(state) = rest.keys.pop_front() else {
+                drop(rest);
+                let after = keys.last().map_or(&self.after[..], |last| last.info.key.as_bytes());
+                let share = share_of(self.limit - keys.len(), rests.len());
+                let filled = try_join_all(rests.drain().map(|rest| self.fill(rest, after, share)));
+                rests = filled.await?.into_iter().filter(|rest| !rest.is_done()).collect();
+                continue;
+            };
+            bytes += info_bytes(&state.info);
+            if bytes > self.max_bytes && !keys.is_empty() {
+                return Ok(KeyPage { keys, more: true });
+            }
+            keys.push(state);
+            if rest.is_done() {
+                PeekMut::pop(rest);
+            }
         }
-        Ok(true)
+    }
+
+    /// Reads a shard's next page, unless half of the last one is left. The listing has come to `after`.
+    async fn fill(&self, mut rest: Rest, after: &[u8], limit: usize) -> Result<Rest, Error> {
+        if !rest.more || rest.keys.len() > rest.page_len / 2 {
+            return Ok(rest);
+        }
+        let after = rest.keys.back().map_or(after, |last| last.info.key.as_bytes()).to_vec();
+        let (shard, prefix, freshness) = (rest.shard, self.prefix.clone(), self.freshness);
+        let limit = limit.min(PAGE_LEN_MAX as usize) as u32;
+        let request = ListRequest { shard, prefix, after, limit, freshness, timeout_ms: 0 };
+        let page = read(&self.client, shard, Request::List(request)).await?;
+        (rest.page_len, rest.more) = (page.keys.len(), page.more);
+        rest.keys.extend(states(page));
+        Ok(rest)
     }
 }
 
-/// The lowest of the keys that were read so far, as many as fit into a listing.
-#[derive(Default)]
-struct LowestKeys {
-    keys: BTreeMap<String, KeyState>,
-    bytes: usize,
-    /// The lowest key that did not fit. A higher key would leave a hole, however small it is.
-    cutoff: Option<String>,
+/// Returns how many of the next keys one shard will have at most, nearly always. Keys are spread by a
+/// hash, so this is the mean and at least two standard deviations.
+const fn share_of(keys: usize, shards: usize) -> usize {
+    (keys / shards).saturating_add(keys.isqrt())
 }
 
-impl LowestKeys {
-    fn admits(&self, key: &[u8]) -> bool {
-        self.cutoff.as_ref().is_none_or(|cutoff| key < cutoff.as_bytes())
+/// The keys of a shard that are not in the listing yet. The greatest must be read first, or else has the
+/// lowest next key.
+#[derive(PartialEq, Eq)]
+struct Rest {
+    shard: ShardId,
+    keys: VecDeque<KeyState>,
+    /// The number of keys in the last page.
+    page_len: usize,
+    more: bool,
+}
+
+impl Rest {
+    fn is_done(&self) -> bool {
+        self.keys.is_empty() && !self.more
     }
 
-    fn insert(&mut self, state: KeyState, limit: usize, max_bytes: usize) {
-        if !self.admits(state.info.key.as_bytes()) {
-            return;
-        }
-        self.bytes += info_bytes(&state.info);
-        self.keys.insert(state.info.key.clone(), state);
-        while (self.keys.len() > limit || (self.keys.len() > 1 && self.bytes > max_bytes))
-            && let Some((key, highest)) = self.keys.pop_last()
-        {
-            self.bytes -= info_bytes(&highest.info);
-            self.cutoff = Some(key);
-        }
+    fn next_key(&self) -> Option<&str> {
+        self.keys.front().map(|state| state.info.key.as_str())
+    }
+}
+
+impl Ord for Rest {
+    fn cmp(&self, other: &Self) -> Ordering {
+        other.next_key().cmp(&self.next_key())
+    }
+}
+
+impl PartialOrd for Rest {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 
@@ -281,10 +311,10 @@ pub(crate) async fn read(
     }
 }
 
-fn states(page: KeysReply) -> Vec<KeyState> {
+fn states(page: KeysReply) -> impl Iterator<Item = KeyState> {
     let KeysReply { shard, revision, stale, age_ms, keys, .. } = page;
     let age = age_ms.map(|ms| Duration::from_millis(ms.into()));
-    keys.into_iter().map(|info| KeyState { shard, revision, stale, age, info }).collect()
+    keys.into_iter().map(move |info| KeyState { shard, revision, stale, age, info })
 }
 
 /// The numbers of the slots in `Holder::slots` and in `EventKind::Granted`: bit `i` of the bytes is

@@ -1,9 +1,11 @@
 //! JSON representation of keys, leases and nodes, shared by all verbs.
 
+pub(super) mod keys;
+
 use leasehold::admin::{NodeStatus, Role, SessionInfo, ShardStatus};
 use leasehold::election::Leader;
-use leasehold::ids::{Revision, ShardId};
-use leasehold::keys::{Delay, Holder, KeyInfo, KeyState, LastEnd, Waiter, slots_of};
+use leasehold::ids::ShardId;
+use leasehold::keys::{Delay, KeyState, LastEnd, Waiter};
 use leasehold::lock::{Mode, QueuePosition};
 use leasehold::watch::{Cursor, EndReason, EventKind, Outcome, WatchEvent, WatchItem};
 use leasehold_input::show::hex;
@@ -36,31 +38,6 @@ pub(super) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
         Ok(text) => object[name] = text.into(),
         Err(_) => object[format!("{name}_hex")] = hex(bytes).into(),
     }
-}
-
-fn holder(holder: &Holder) -> Value {
-    let mut object = json!({
-        "lease": holder.lease.0,
-        "token": holder.token.0,
-        "floor": holder.floor.0,
-        "label": holder.label,
-        "since_ms": holder.since_ms,
-        "remaining_ms": holder.remaining_ms,
-        "own_lease": holder.own_lease,
-        "forced": holder.forced,
-        "entries": holder.entries,
-        "lock_delay_ms": holder.delay_ms,
-    });
-    put_mode(&mut object, holder.mode);
-    if holder.mode.permit_count().is_some() {
-        object["slots"] = slots_of(&holder.slots).into();
-    }
-    if let Some(asked) = &holder.asked {
-        object["asked"] =
-            json!({ "who": asked.who, "why": asked.why, "within_ms": asked.within_ms });
-    }
-    put_bytes(&mut object, "value", &holder.value);
-    object
 }
 
 fn waiter(waiter: &Waiter) -> Value {
@@ -115,12 +92,7 @@ fn delay(delay: &Delay) -> Value {
 
 /// Returns a key as `get` shows it.
 pub(super) fn key(read: &KeyState) -> Value {
-    let mut object = key_at(read.shard, read.revision, &read.info);
-    object["stale"] = read.stale.into();
-    if read.stale {
-        object["age_ms"] = read.age.map(|age| age.as_millis() as u64).into();
-    }
-    object
+    json!(keys::Key::of(read))
 }
 
 /// Returns a key as `key` does, with more about its waiters.
@@ -137,34 +109,11 @@ pub(super) fn key_with(
     object
 }
 
-fn key_at(shard: ShardId, revision: Revision, info: &KeyInfo) -> Value {
-    let mut object = json!({
-        "key": info.key,
-        "shard": shard.0,
-        "revision": revision.0,
-        "stale": false,
-        "holders": info.holders.iter().map(holder).collect::<Vec<_>>(),
-        "holders_total": info.holders_total,
-        "waiters": info.waiters.iter().map(waiter).collect::<Vec<_>>(),
-        "waiters_total": info.waiters_total,
-        "delays": info.delays.iter().map(delay).collect::<Vec<_>>(),
-        "delays_total": info.delays_total,
-    });
-    if let Some(end) = &info.last_end {
-        object["last_end"] = last_end(end);
-    }
-    if info.limit > 0 {
-        object["limit"] = info.limit.into();
-        object["taken"] = info.taken.into();
-    }
-    object
-}
-
 pub(super) fn place(place: &QueuePosition) -> Value {
     json!({
         "position": place.ahead,
         "waiters_total": place.waiters_total,
-        "holders": place.holders.iter().map(holder).collect::<Vec<_>>(),
+        "holders": place.holders.iter().map(keys::Held::of).collect::<Vec<_>>(),
     })
 }
 
@@ -254,7 +203,7 @@ pub(super) fn watch_item(item: &WatchItem, cursor: Option<&Cursor>) -> Value {
             "events": events.iter().map(watch_event).collect::<Vec<_>>(),
         }),
         WatchItem::State { shard, revision, keys, first, last } => {
-            let keys = keys.iter().map(|info| key_at(*shard, *revision, info));
+            let keys = keys.iter().map(|info| keys::Key::at(*shard, *revision, info));
             json!({
                 "event": "state",
                 "shard": shard.0,

@@ -1,6 +1,5 @@
 //! Listings for `ls` and `top`. Without a prefix, they show what the client may read.
 
-use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _, stdout};
 
 use leasehold::keys::KeyState;
@@ -9,7 +8,8 @@ use leasehold::{Client, Error};
 use leasehold_input::show::printable;
 
 use super::exit::CliError;
-use super::{json, say};
+use super::json::keys::Key;
+use super::say;
 
 /// Memory for one page of the keys with a prefix.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -52,7 +52,7 @@ impl Scope {
         limit: usize,
         stale: bool,
     ) -> Result<(Vec<KeyState>, bool), Error> {
-        let mut found = BTreeMap::new();
+        let mut found = Vec::new();
         // The lowest key after which a prefix has unread keys.
         let mut end: Option<String> = None;
         let is_single = self.prefixes.len() == 1 && self.keys.is_empty();
@@ -67,18 +67,21 @@ impl Scope {
             let page = if stale { list.stale() } else { list }.await?;
             let last = page.keys.last().filter(|_| page.more).map(|read| read.info.key.clone());
             end = end.into_iter().chain(last).min();
-            found.extend(page.keys.into_iter().map(|read| (read.info.key.clone(), read)));
+            found.extend(page.keys);
         }
         for key in self.keys.iter().filter(|key| key.as_str() > after) {
             let get = client.get(key.as_str());
             let read = if stale { get.stale() } else { get }.await?;
             if read.info.holders_total + read.info.waiters_total + read.info.delays_total > 0 {
-                found.insert(key.clone(), read);
+                found.push(read);
             }
         }
-        found.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));
+        found.retain(|read| end.as_ref().is_none_or(|end| read.info.key <= *end));
+        found.sort_by(|one, other| one.info.key.cmp(&other.info.key));
+        found.dedup_by(|one, other| one.info.key == other.info.key);
         let more = end.is_some() || found.len() > limit;
-        Ok((found.into_values().take(limit).collect(), more))
+        found.truncate(limit);
+        Ok((found, more))
     }
 }
 
@@ -102,10 +105,12 @@ pub(super) struct JsonArray {
 
 impl JsonArray {
     pub(super) fn print(&mut self, keys: &[KeyState]) -> Result<(), CliError> {
-        let written = keys.iter().try_for_each(|read| {
-            let separator = if std::mem::replace(&mut self.has_begun, true) { ',' } else { '[' };
-            write!(stdout(), "{separator}{}", printable(&json::key(read).to_string()))
-        });
+        let mut text = String::new();
+        for read in keys {
+            text.push(if std::mem::replace(&mut self.has_begun, true) { ',' } else { '[' });
+            text.push_str(&Key::of(read).text());
+        }
+        let written = stdout().write_all(printable(&text).as_bytes());
         match written {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(CliError::Io(error)),
             _ => Ok(()),

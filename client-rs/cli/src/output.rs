@@ -95,10 +95,9 @@ impl Table {
     }
 
     pub(super) fn print(&self) -> Result<(), CliError> {
-        for (index, line) in self.lines().iter().enumerate() {
-            if index == 0 { say_styled(Style::Bold, line) } else { print(line) }?;
-        }
-        Ok(())
+        let lines = self.lines();
+        say_styled(Style::Bold, &lines[0])?;
+        if lines.len() > 1 { print(&lines[1..].join("\n")) } else { Ok(()) }
     }
 
     fn lines(&self) -> Vec<String> {
@@ -106,11 +105,13 @@ impl Table {
         let widest = |column| self.rows.iter().filter_map(|row| row.get(column)).map(len).max();
         let widths: Vec<usize> = (0..self.rows[0].len()).filter_map(widest).collect();
         let line = |row: &Vec<String>| {
-            let pad = |(cell, width): (&String, &usize)| {
-                cell.clone() + &" ".repeat(width - len(cell) + 2)
-            };
-            let cells = row.iter().zip(&widths).map(pad);
-            cells.collect::<String>().trim_end().to_owned()
+            let mut line = String::with_capacity(widths.iter().map(|width| width + 2).sum());
+            for (cell, width) in row.iter().zip(&widths) {
+                line.push_str(cell);
+                line.extend(std::iter::repeat_n(' ', width - len(cell) + 2));
+            }
+            line.truncate(line.trim_end().len());
+            line
         };
         self.rows.iter().map(line).collect()
     }

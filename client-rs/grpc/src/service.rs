@@ -29,7 +29,6 @@ use crate::{messages, status};
 /// The service's name, which health checks use too.
 pub(crate) const NAME: &str = "leasehold.v1.Locks";
 const LIST_KEYS_DEFAULT: u32 = 100;
-const LIST_KEYS_MAX: u32 = 256;
 /// gRPC clients refuse messages above 4 MiB by default. One key takes at most 1.1 MiB.
 const LIST_BYTES_MAX: usize = 3 << 20;
 
@@ -97,7 +96,7 @@ pub(crate) async fn call(
 
 async fn list(client: &Client, request: ListRequest) -> Result<ListResponse, Error> {
     let ListRequest { prefix, after, limit } = request;
-    let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit.min(LIST_KEYS_MAX) };
+    let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit };
     let page =
         client.list(prefix).after(after).limit(limit as usize).max_bytes(LIST_BYTES_MAX).await?;
     // Slots take more bytes in a message than in memory.

@@ -182,9 +182,11 @@ impl<E: Env> Shard<E> {
                     delay.remaining_ms = self.delay_left_ms(&key.key, delay.token);
                 }
             }
+            let (leases, now) = (self.leases.borrow(), self.clock.slow_now());
             for holder in keys.iter_mut().flat_map(|key| &mut key.holders) {
                 let ttl_ms = state.lease(holder.lease).map(|lease| lease.ttl_ms());
-                holder.remaining_ms = ttl_ms.map(|ttl_ms| self.remaining_ms(holder.lease, ttl_ms));
+                holder.remaining_ms =
+                    ttl_ms.map(|ttl_ms| leases.remaining_ms(holder.lease, ttl_ms, now));
             }
         }
         let (shard, revision) = (self.id, state.revision());

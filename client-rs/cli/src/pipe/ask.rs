@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 use leasehold::ids::{LeaseId, NodeId, ShardId};
+use leasehold::keys::KeyPage;
 use leasehold::{Client, Error, Token};
 use serde_json::{Value, json};
 
@@ -20,13 +21,20 @@ const PAGE_MAX: u32 = 1000;
 /// Maximum size of the keys in one reply. A full page of exclusive locks always fits.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
+/// What a request is answered with.
+pub(super) enum Answer {
+    Object(Value),
+    /// As a `Value`, a page would take ten times as long to write.
+    Keys(KeyPage),
+}
+
 pub(super) async fn answer(
     client: &Client,
     options: &Options,
     ask: Ask,
-) -> Result<Value, CliError> {
+) -> Result<Answer, CliError> {
     let admin = client.admin();
-    Ok(match ask {
+    Ok(Answer::Object(match ask {
         Ask::Get(of) => {
             let read = client.get(of.key).holders_after(LeaseId(of.holders_after));
             let read = if of.stale { read.stale() } else { read }.await?;
@@ -50,7 +58,7 @@ pub(super) async fn answer(
             client.request_release(ask.key, token, &ask.why, within).await?;
             json!({ "ok": true, "token": token.0 })
         }
-        Ask::Ls(ls) => list(client, &ls).await?,
+        Ask::Ls(ls) => return list(client, &ls).await.map(Answer::Keys),
         Ask::Sessions(of) => {
             let (shard, after) = (ShardId(of.shard), LeaseId(of.after));
             let page = admin.sessions().after(shard, after).limit(page(of.limit)?).await?;
@@ -64,7 +72,7 @@ pub(super) async fn answer(
         Ask::Members => member::object(&admin.members().await?),
         Ask::BackupCreate(backup) => backup::create_object(client, &backup.place).await?,
         Ask::BackupVerify(backup) => backup::verify_object(&backup.place).await?,
-    })
+    }))
 }
 
 /// Returns the number of items to request: `limit`, or the maximum if it is not given.
@@ -77,12 +85,10 @@ fn page(limit: Option<NonZeroU32>) -> Result<usize, CliError> {
     Ok(limit as usize)
 }
 
-async fn list(client: &Client, ls: &Ls) -> Result<Value, CliError> {
+async fn list(client: &Client, ls: &Ls) -> Result<KeyPage, CliError> {
     let list = client.list(&*ls.prefix).after(&*ls.after).limit(page(ls.limit)?);
     let list = list.max_bytes(PAGE_BYTES_MAX);
-    let found = if ls.stale { list.stale() } else { list }.await?;
-    let keys = found.keys.iter().map(json::key).collect::<Value>();
-    Ok(json!({ "ok": true, "keys": keys, "more": found.more }))
+    Ok(if ls.stale { list.stale() } else { list }.await?)
 }
 
 async fn force_release(client: &Client, force: ForceRelease) -> Result<Value, CliError> {

@@ -1,15 +1,17 @@
 //! Line-based input and output. A line that is too long is skipped, whatever its length, and a
 //! partially read line is never lost.
 
+use std::io::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_input::show::printable;
 use leasehold_input::text::BOM;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Stdin};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Stdin};
 use tokio::sync::{Notify, mpsc};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::super::beside;
@@ -27,36 +29,43 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// While the output is blocked, the input is not read, and so nobody would come to its end. So this
 /// notifies `abandoned` if the output has been blocked for `patience` and the input was closed.
 pub(super) async fn write(
-    mut lines: mpsc::Receiver<Value>,
+    mut lines: mpsc::Receiver<String>,
     patience: Duration,
     abandoned: Arc<Notify>,
 ) -> Result<(), CliError> {
-    let mut out = tokio::io::stdout();
-    while let Some(line) = lines.recv().await {
-        let mut text = printable(&line.to_string()).into_owned();
-        text.push('\n');
-        while text.len() < PIECE_LEN
-            && let Ok(line) = lines.try_recv()
-        {
-            text.push_str(&printable(&line.to_string()));
-            text.push('\n');
+    while let Some(mut line) = lines.recv().await {
+        let mut text = String::new();
+        loop {
+            text.extend([&printable(&line), "\n"]);
+            let Some(Ok(next)) = (text.len() < PIECE_LEN).then(|| lines.try_recv()) else { break };
+            line = next;
         }
-        for piece in text.as_bytes().chunks(PIECE_LEN) {
-            let write = async { out.write_all(piece).await.and(out.flush().await) };
-            let look = async {
-                sleep(patience).await;
-                while !is_input_complete() {
-                    sleep(LOOK_EVERY).await;
-                }
-                abandoned.notify_one();
-            };
-            match beside(write, look).await {
-                Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
-                other => other.map_err(CliError::Io)?,
+        let has_moved = Arc::new(AtomicBool::new(false));
+        let moving = Arc::clone(&has_moved);
+        let write = spawn_blocking(move || write_pieces(&text, &moving));
+        let look = async {
+            let mut blocked = Duration::ZERO;
+            while blocked < patience || !is_input_complete() {
+                sleep(LOOK_EVERY).await;
+                let has_moved = has_moved.swap(false, Ordering::Relaxed);
+                blocked = if has_moved { Duration::ZERO } else { blocked + LOOK_EVERY };
             }
+            abandoned.notify_one();
+        };
+        match beside(write, look).await.unwrap_or_else(|error| Err(error.into())) {
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
+            other => other.map_err(CliError::Io)?,
         }
     }
     Ok(())
+}
+
+fn write_pieces(text: &str, has_moved: &AtomicBool) -> std::io::Result<()> {
+    let mut out = std::io::stdout();
+    text.as_bytes().chunks(PIECE_LEN).try_for_each(|piece| {
+        has_moved.store(true, Ordering::Relaxed);
+        out.write_all(piece).and_then(|()| out.flush())
+    })
 }
 
 /// Returns whether the input was closed by its writers, however much of it is unread.

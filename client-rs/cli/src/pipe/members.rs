@@ -8,7 +8,7 @@ use super::super::exit::{error_json, is_refusal};
 use super::super::member::{LOOK_EVERY, members_json, operation_json};
 
 /// Reports each change of the operation's progress, and its end.
-pub(super) async fn tell_members(client: Client, operation: u64, out: mpsc::Sender<Value>) {
+pub(super) async fn tell_members(client: Client, operation: u64, out: mpsc::Sender<String>) {
     let mut told = Value::Null;
     loop {
         let (line, last) = match look(&client, operation).await {
@@ -22,7 +22,7 @@ pub(super) async fn tell_members(client: Client, operation: u64, out: mpsc::Send
             // The operation continues without this client, even if its leader changes.
             Err(_) => (told.clone(), false),
         };
-        if line != told && out.send(line.clone()).await.is_err() || last {
+        if line != told && out.send(line.to_string()).await.is_err() || last {
             return;
         }
         told = line;

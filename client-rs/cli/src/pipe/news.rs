@@ -14,7 +14,7 @@ use super::super::observe;
 pub(super) async fn tell_leaders(
     name: String,
     mut observation: Observation,
-    out: mpsc::Sender<Value>,
+    out: mpsc::Sender<String>,
 ) {
     loop {
         let (line, last) = match observation.next().await {
@@ -26,7 +26,7 @@ pub(super) async fn tell_leaders(
                 (line, true)
             }
         };
-        if out.send(line).await.is_err() || last {
+        if out.send(line.to_string()).await.is_err() || last {
             return;
         }
     }
@@ -36,7 +36,7 @@ pub(super) async fn tell_leaders(
 pub(super) async fn tell_release_requests(
     key: String,
     mut requests: ReleaseRequests,
-    out: mpsc::Sender<Value>,
+    out: mpsc::Sender<String>,
 ) {
     loop {
         let token = requests.token().0;
@@ -52,7 +52,7 @@ pub(super) async fn tell_release_requests(
             }
             Some(Err(error)) => (deaf(&key, token, &error), true),
         };
-        if out.send(line).await.is_err() || last {
+        if out.send(line.to_string()).await.is_err() || last {
             return;
         }
     }
@@ -67,7 +67,7 @@ pub(super) fn deaf(key: &str, token: u64, error: &Error) -> Value {
 }
 
 /// Reports changes of a hold's state until it is lost or released.
-pub(super) async fn tell_changes(key: String, hold: HoldMonitor, out: mpsc::Sender<Value>) {
+pub(super) async fn tell_changes(key: String, hold: HoldMonitor, out: mpsc::Sender<String>) {
     let mut changes = hold.changes();
     while let Some(state) = changes.next().await {
         let token = hold.token().0;
@@ -91,7 +91,7 @@ pub(super) async fn tell_changes(key: String, hold: HoldMonitor, out: mpsc::Send
                 false,
             ),
         };
-        if out.send(event).await.is_err() || last {
+        if out.send(event.to_string()).await.is_err() || last {
             return;
         }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
+use leasehold::keys::KeyPage;
 use leasehold::lock::{MultiGuard, QueuePositions};
 use leasehold::watch::WatchTarget;
 use leasehold::{Client, Error, Guard, Session};
@@ -25,7 +26,7 @@ use super::super::options::Options;
 use super::super::signals::Signals;
 use super::super::watch::place;
 use super::super::{FAREWELL, beside, farewell, hint, json};
-use super::ask::answer;
+use super::ask::{Answer, answer};
 use super::lines::{LINE_LEN_MAX, Line, LineReader, is_blank, is_input_complete, write};
 use super::members::tell_members;
 use super::news::tell_leaders;
@@ -43,6 +44,7 @@ const LINES_MAX: usize = 1024;
 /// What a request's task ends with, unless it fails.
 enum Done {
     Reply(Value),
+    Listed(KeyPage),
     Granted(Granted),
     GrantedAll(GrantedAll),
     /// And whether requests to release them are reported.
@@ -100,7 +102,7 @@ struct Pipe {
     open: BTreeMap<String, Opened>,
     /// Number of requests so far.
     requests: u64,
-    out: mpsc::Sender<Value>,
+    out: mpsc::Sender<String>,
 }
 
 /// Returns the signal that ended the pipe, if any. After the end of input, open requests get
@@ -177,9 +179,9 @@ pub(super) async fn run(
 }
 
 impl Pipe {
-    async fn say(&self, line: Value) {
+    async fn say(&self, line: impl ToString) {
         // The writer ends only when the caller has stopped listening.
-        let _ = self.out.send(line).await;
+        let _ = self.out.send(line.to_string()).await;
     }
 
     /// Returns at the end of the input or of the output.
@@ -301,8 +303,11 @@ impl Pipe {
             Op::Ask(ask) => {
                 let (client, options) = (self.client.clone(), self.options.clone());
                 self.spawn(id, None, async move {
-                    let answer = answer(&client, &options, ask).await;
-                    Ok(Done::Reply(answer.unwrap_or_else(|error| error.to_json())))
+                    Ok(match answer(&client, &options, ask).await {
+                        Ok(Answer::Object(reply)) => Done::Reply(reply),
+                        Ok(Answer::Keys(page)) => Done::Listed(page),
+                        Err(error) => Done::Reply(error.to_json()),
+                    })
                 });
             }
         }
@@ -323,7 +328,7 @@ impl Pipe {
                 let mut line = json::watch_item(&item?, watch.cursor().as_ref());
                 line["watch"] = name.clone();
                 // Nobody listens any more: the loop ends by that, too.
-                if out.send(line).await.is_err() {
+                if out.send(line.to_string()).await.is_err() {
                     break;
                 }
             }
@@ -463,6 +468,7 @@ impl Pipe {
         match done {
             Err(error) => self.refuse(&id, &error).await,
             Ok(Done::Reply(reply)) => self.reply(&id, reply).await,
+            Ok(Done::Listed(page)) => self.say(json::keys::reply(&id, &page)).await,
             Ok(Done::Changing(operation)) => {
                 self.reply(&id, json!({ "ok": true, "operation": operation })).await;
                 self.follow(operation);

@@ -1046,7 +1046,7 @@ type ListRequest struct {
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Lists only keys above this one.
 	After string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	// The most keys to return. Default 100. A reply has at most 256, and less than 4 MiB.
+	// The most keys to return. Default 100. A reply has less than 4 MiB.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 }
 

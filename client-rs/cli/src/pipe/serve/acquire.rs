@@ -139,7 +139,7 @@ impl Pipe {
             while let Some(Ok(place)) = places.next().await {
                 let mut line = json::place(&place);
                 (line["event"], line["acquire"]) = ("place".into(), id.clone());
-                if out.send(line).await.is_err() {
+                if out.send(line.to_string()).await.is_err() {
                     return;
                 }
             }
