@@ -3,6 +3,7 @@ package leasehold
 import (
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -50,6 +51,7 @@ type gateway struct {
 	token  *accessToken
 	opened time.Time
 	calls  atomic.Int32 // in progress
+	checks sync.Map     // a *sharedCheck for some keys
 }
 
 // dialer returns a function that makes a channel, which connects when it is first used.

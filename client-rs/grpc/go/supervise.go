@@ -13,8 +13,8 @@ func (c *Client) supervise(ctx context.Context, g *gateway, key string) (context
 	ctx, cancel := context.WithCancel(ctx)
 	interval := min(max(c.config.TTL/3, time.Second), 5*time.Second)
 	timeout := min(max(c.config.TTL/5, time.Second), 3*time.Second) // less would fail on a busy machine
-	isDown := func() bool {
-		e, failed := g.check(ctx, key, timeout).(*Error)
+	isDown := func(err error) bool {
+		e, failed := err.(*Error)
 		return failed && e.kind == ErrUnavailable && e.Code != "too_many_in_flight" && ctx.Err() == nil
 	}
 	read := func(other *gateway) []*Error {
@@ -27,13 +27,13 @@ func (c *Client) supervise(ctx context.Context, g *gateway, key string) (context
 	}
 	go func() {
 		for sleep(ctx, interval) {
-			if !isDown() {
+			if !isDown(g.sharedCheck(ctx, key, timeout, interval/2)) {
 				continue
 			}
 			g.name.suspect.Store(true)
 			c.gateways.replace(g)
 			others := slices.DeleteFunc(c.gateways.all(), func(other *gateway) bool { return other == g })
-			if len(others) > 0 && race(others, read) == nil && isDown() {
+			if len(others) > 0 && race(others, read) == nil && isDown(g.check(ctx, key, timeout)) {
 				cancel()
 			}
 		}
