@@ -308,7 +308,8 @@ impl Member {
             _ => None,
         });
         let numbers = plan::claims(&self.view, counted, self.me, wanted);
-        if numbers.is_empty() || !self.view.expects_standby(counted) {
+        let expects_more = self.view.expects_standby(counted) || self.view.is_gathering(counted);
+        if numbers.is_empty() || !expects_more {
             self.deferred_until = None;
         } else if now < *self.deferred_until.get_or_insert(now.after(SUCCESSOR_WAIT)) {
             return self.plan_soon(now);

@@ -71,6 +71,12 @@ impl View {
         self.permits >= self.lines.len() && active.len() < self.lines.len()
     }
 
+    /// Whether a group is starting, and some workers do not count yet. If the first ones took all
+    /// partitions now, nearly each would have to move.
+    pub(super) fn is_gathering(&self, counted: &[LeaseId]) -> bool {
+        counted.len() < self.workers.len() && self.lines.iter().all(|line| line.heir().is_none())
+    }
+
     fn note_count(&mut self, token: Token, value: &[u8]) {
         if count_of(value).is_some_and(|count| count != self.lines.len()) {
             self.foreign.insert(token);
