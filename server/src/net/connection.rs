@@ -37,9 +37,7 @@ use super::watching::Watching;
 use crate::access::{Access, Meter, Pass, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::channels::{Notify, Semaphore};
-use crate::env::{
-    ByteReader, ByteWriter, Clock, Env, MESSAGES_PER_TURN, MonoTime, Net, give_way, within,
-};
+use crate::env::{ByteReader, ByteWriter, Clock, Env, MESSAGES_PER_TURN, MonoTime, Net, give_way};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::is_urgent;
 use crate::watch::WatchName;
@@ -137,6 +135,8 @@ pub(super) struct Connection {
     weight: Cell<usize>,
     reading: Cell<usize>,
     writing: Cell<usize>,
+    /// When a sweep first met the present write. Nearly all end before that, so they need no timer.
+    write_seen_at: Cell<Option<MonoTime>>,
 }
 
 impl ReplySink for Connection {
@@ -173,6 +173,16 @@ impl Connection {
         self.over.set(true);
         self.output.notify_one();
         self.room.notify_one();
+    }
+
+    fn end_stalled_write(&self, now: MonoTime) {
+        if self.writing.get() > 0 {
+            let seen_at = self.write_seen_at.get().unwrap_or(now);
+            self.write_seen_at.set(Some(seen_at));
+            if now.since(seen_at) >= WRITE_TIMEOUT {
+                self.drop_buffers();
+            }
+        }
     }
 
     /// Handles all pending events, and lets other tasks run in between.
@@ -403,6 +413,7 @@ impl Connections {
             if let Some(principal) = &*connection.principal.borrow() {
                 principal.refill();
             }
+            connection.end_stalled_write(now);
             connection.conn.borrow_mut().tick(now.0);
             if let Some(hello) = &hello {
                 connection.tell(hello);
@@ -470,6 +481,7 @@ impl Connections {
             weight: Cell::new(0),
             reading: Cell::new(0),
             writing: Cell::new(0),
+            write_seen_at: Cell::new(None),
         });
         self.live.borrow_mut().insert(id, Rc::clone(&connection));
         let reading = read::<E>(Rc::clone(&connection), reader, clock);
@@ -579,10 +591,11 @@ async fn write<E: Env>(
         }
         connection.writing.set(output.capacity());
         connection.weigh();
-        let written = within::<E, _>(WRITE_TIMEOUT, writer.write_all(&output)).await;
+        let written = writer.write_all(&output).await;
         connection.writing.set(0);
+        connection.write_seen_at.set(None);
         connection.weigh();
-        if !matches!(written, Some(Ok(()))) {
+        if written.is_err() {
             connection.end();
             return None;
         }

@@ -65,7 +65,7 @@ impl Connection {
     }
 
     /// Ends the connection and drops its buffers at once.
-    fn drop_buffers(&self) {
+    pub(super) fn drop_buffers(&self) {
         self.conn.borrow_mut().discard();
         self.reading.set(0);
         self.writing.set(0);
