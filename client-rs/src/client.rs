@@ -130,7 +130,10 @@ impl Client {
             }
         }
         let engine = Engine::start(&config, u64::from_le_bytes(random()?), worker.as_deref())?;
-        engine.enter(|inner, _| inner.core.set_label(&config.label));
+        engine.enter(|inner, _| {
+            inner.core.set_label(&config.label);
+            inner.core.set_resuming(config.is_resuming);
+        });
         if let Some(cluster) = &config.cluster {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }

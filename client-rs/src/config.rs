@@ -34,6 +34,7 @@ const OPTIONS: &str = if cfg!(feature = "tls-no-provider") {
 pub struct Config {
     pub(crate) endpoints: Vec<String>,
     pub(crate) cluster: Option<String>,
+    pub(crate) is_resuming: bool,
     pub(crate) connect_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) call_timeout: Duration,
@@ -81,6 +82,7 @@ impl Config {
         Ok(Self {
             endpoints: parse_endpoints(endpoints)?,
             cluster: None,
+            is_resuming: false,
             connect_timeout: Duration::from_secs(1),
             attempt_timeout: Duration::from_secs(2),
             call_timeout: Duration::from_secs(10),
@@ -168,6 +170,15 @@ impl Config {
     #[must_use]
     pub fn cluster(mut self, name_or_id: impl Into<String>) -> Self {
         self.cluster = Some(name_or_id.into()).filter(|cluster| !cluster.is_empty());
+        self
+    }
+
+    /// For a client that may have to renew the locks of an earlier one. Like a client that reconnects, it gets
+    /// in at a full node or quota, at its second attempt.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn resuming(mut self) -> Self {
+        self.is_resuming = true;
         self
     }
 

@@ -111,7 +111,8 @@ impl Pool {
             [] => self.config.clone(),
             _ => self.config.clone().access_token(token).map_err(|why| unknown(why.message()))?,
         };
-        let connected = Client::with_config(config).await;
+        // Its first call may renew a lock that was taken with another token, or through another gateway.
+        let connected = Client::with_config(config.resuming()).await;
         let client = connected.map_err(|error| match error.code() {
             ErrorCode::IDENTITY_REFUSED if !token.is_empty() => {
                 unknown(&format!("the cluster refuses this access token ({})", error.message()))

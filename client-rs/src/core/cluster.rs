@@ -18,6 +18,11 @@ impl Core {
         self.transport.expect_cluster(cluster);
     }
 
+    /// See `Config::resuming`. Call it before `connect`.
+    pub(crate) const fn set_resuming(&mut self, is_resuming: bool) {
+        self.transport.is_resuming = is_resuming;
+    }
+
     /// Sets what the client calls itself at the nodes. Call it before `connect`.
     pub(crate) fn set_label(&mut self, label: &str) {
         self.transport.set_label(label);

@@ -629,6 +629,11 @@ fn a_wait_without_a_connection_takes_no_place_in_the_quota() {
     let mut wire = connect().expect("the only one");
     let refused = connect().expect_err("one too many").to_string();
     assert!(refused.contains("quota_reached"), "{refused}");
+    fs::write(token_file(&cluster, "solo"), token("solo")).expect("written");
+    let mut listing = cluster.command_line().expect("it is built");
+    listing.args(["--timeout=1s", "ls", "--access-token-file"]).arg(token_file(&cluster, "solo"));
+    let advice = String::from_utf8(listing.output().expect("it runs").stderr).expect("text");
+    assert!(advice.contains("raise its quota"), "{advice}");
 
     let mut order = |command: Order| {
         let request = CommandRequest { shard: ShardId(0), timeout_ms: 5000, command };

@@ -52,12 +52,11 @@ async fn an_idle_session_gives_way_to_another_program_and_to_a_candidate() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn slow_the_idle_connections_of_a_replaced_token_give_way() {
+async fn a_new_token_renews_while_the_old_one_fills_the_quota() {
     let (_rig, red) = tenant("connections = 2");
     let grant = red.acquire(lock("k")).await.expect("free");
     red.renew(&grant.handle).await.expect("held");
-    eventually("room", async || red.with(NEW_RED).renew(&grant.handle).await.is_ok()).await;
+    red.with(NEW_RED).renew(&grant.handle).await.expect("a renewal needs no slot");
 }
 
 #[tokio::test]

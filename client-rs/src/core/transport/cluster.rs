@@ -113,7 +113,9 @@ impl<T> Transport<T> {
     /// The cluster to name in a hello. Unknown while it is a guess or may change, so that nodes of
     /// other clusters answer with theirs.
     pub(super) fn cluster_to_name(&self) -> ClusterId {
-        let is_open = self.connecting.is_some() || self.selects_by_name();
+        // Nodes that lack room refuse only a client that connects without naming their cluster.
+        let is_open =
+            if self.connecting.is_some() { !self.is_resuming } else { self.selects_by_name() };
         if is_open { ClusterId::UNKNOWN } else { self.nodes.cluster }
     }
 

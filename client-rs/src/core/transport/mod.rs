@@ -151,6 +151,8 @@ pub(crate) struct Transport<T> {
     first_attempts: VecDeque<FirstAttempt>,
     /// The name or id of the cluster to use; `None` for the first that answers.
     expected: Option<String>,
+    /// See `Config::resuming`.
+    pub(crate) is_resuming: bool,
     connecting: Option<Connecting>,
     nodes: Nodes,
     conns: Conns,
@@ -181,6 +183,7 @@ impl<T> Transport<T> {
             timers: Timers::new(),
             first_attempts: VecDeque::new(),
             expected: None,
+            is_resuming: false,
             connecting: None,
             nodes: Nodes::new(endpoints),
             conns: Conns::default(),

@@ -199,8 +199,9 @@ impl Detector {
         why: &Failure,
     ) {
         // Either end may close a connection that is not needed. But a node that lacks room is left alone.
-        let was_idle =
-            conn.is_ready && conn.is_idle() && why.code != ErrorCode::TOO_MANY_CONNECTIONS;
+        let lacks_room =
+            matches!(why.code, ErrorCode::TOO_MANY_CONNECTIONS | ErrorCode::QUOTA_REACHED);
+        let was_idle = conn.is_ready && conn.is_idle() && !lacks_room;
         if conn.role != Role::Retired && !was_idle {
             let is_refused =
                 !conn.is_ready && is_final_refusal(why.code, context.nodes.knows_cluster());
