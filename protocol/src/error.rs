@@ -72,7 +72,7 @@ codes! {
     FRAME_TOO_LARGE = 101, "frame_too_large", NotApplied, "The frame is longer than this connection allows.";
     BAD_CHECKSUM = 102, "bad_checksum", NotApplied, "The frame's checksum does not match.";
     UNSUPPORTED_VERSION = 103, "unsupported_version", NotApplied, "The two sides share no protocol version.";
-    UNKNOWN_KIND = 104, "unknown_kind", NotApplied, "The node does not know this request. Upgrade it to 0.10.0 or later.";
+    UNKNOWN_KIND = 104, "unknown_kind", NotApplied, "The node does not know this request. Upgrade it to the release of the client.";
     HANDSHAKE_EXPECTED = 105, "handshake_expected", NotApplied, "The first frame must be a hello.";
     WRONG_CLUSTER = 106, "wrong_cluster", NotApplied, "The other side belongs to another cluster.";
     AUTH_FAILED = 107, "auth_failed", NotApplied, "The cluster secret could not be proved.";

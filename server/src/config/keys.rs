@@ -132,12 +132,12 @@ fn check_rollback(text: &str) -> Result<(), String> {
     let numbers: Result<Vec<u32>, _> =
         text.trim_start_matches('v').split('.').map(str::parse).collect();
     match numbers.as_deref() {
-        Ok(&[0, minor] | &[0, minor, _]) if minor >= 7 => Ok(()),
+        Ok(&[0, 7..=10] | &[0, 7..=10, _]) => Ok(()),
         Ok(&[0, 1..7] | &[0, 1..7, _]) => Err(format!(
             "this release cannot keep the way back to {text}; stay on 0.10.0, or remove the setting there \
              and restart each node before you upgrade"
         )),
-        _ => Err(format!("\"{text}\" is no release, such as 0.10.0")),
+        _ => Err(format!("\"{text}\" is no earlier release, such as 0.10.0")),
     }
 }
 
@@ -447,11 +447,11 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Text,
         placeholder: "VERSION",
-        fallback: Fallback::Unset("the same"),
+        fallback: Fallback::Unset("none"),
         unit: "",
-        range: "a release from 0.7.0 on",
+        range: "a release from 0.7.0 to 0.10.0",
         summary: "Has no effect",
-        details: "Every such release can read what this one stores. An earlier one is refused.",
+        details: "Each release in the range can read what this one stores.",
         put: |_, text| check_rollback(text),
     },
     Key {
