@@ -1,6 +1,5 @@
-//! What the C library costs: an acquire through it and through the Rust library, in alternating
-//! rounds against one cluster, and the time of `leasehold_remaining_ns`. Then what kept locks cost in
-//! both libraries: a use, and the time until a contender has the lock. Last, the calls of a hot loop.
+//! What the calls cost that ask no node; `bench interfaces` times the others. First kept locks, in the C and
+//! the Rust library: a use, and the time until a contender has the lock. Then the calls of a hot loop.
 //!
 //! `cargo build --workspace --bins --release && cargo bench -p leasehold-c`
 //!
@@ -19,7 +18,6 @@ use leasehold_harness::process::Process;
 use leasehold_harness::runtime::on_this_thread;
 
 const ROUNDS: usize = 5;
-const ACQUIRES: usize = 2_000;
 /// As in `kept.c`.
 const KEPT: usize = 1_000;
 const PASSES: usize = 2_000;
@@ -36,12 +34,6 @@ struct Program {
     output: BufReader<ChildStdout>,
 }
 
-/// What `speed.c` or `Speed.java` measured in one round.
-struct Round {
-    acquire_us: f64,
-    check_ns: f64,
-}
-
 impl Program {
     fn start(mut command: Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -50,45 +42,15 @@ impl Program {
         Self { process, output }
     }
 
-    fn in_c(cluster: &Cluster, root: &Path, acquires: usize) -> Self {
-        let mut c = Command::new(root.join("speed"));
-        c.env("LD_LIBRARY_PATH", root.join("lib"));
-        c.args([cluster.endpoint_list(), acquires.to_string()]);
-        Self::start(c)
-    }
-
     fn line(&mut self) -> String {
         (&mut self.output).lines().next().expect("it runs").expect("it prints text")
     }
 
-    fn round(&mut self) -> Round {
+    /// Has `Speed.java` make a round, and returns the time of a call in nanoseconds.
+    fn round(&mut self) -> f64 {
         writeln!(self.process.child().stdin.as_ref().expect("it is piped")).expect("it runs");
-        let line = self.line();
-        let (acquire_ns, check_ns) = line.split_once(' ').expect("two numbers");
-        let number = |text: &str| text.parse::<f64>().expect("a number");
-        Round { acquire_us: number(acquire_ns) / 1e3, check_ns: number(check_ns) }
+        self.line().parse().expect("a number")
     }
-}
-
-/// The median of an acquire through the Rust library, on a runtime with one thread.
-fn through_rust(endpoints: &str) -> u64 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("it starts").block_on(async {
-        let client = leasehold::Client::connect(endpoints).await.expect("it answers");
-        let session = client.session(Duration::from_secs(10)).expect("in range");
-        let mut took_ns = Vec::with_capacity(ACQUIRES);
-        for n in 0..ACQUIRES + ACQUIRES / 10 {
-            let before = now_ns();
-            let guard = session.lock("speed").await.expect("it is free");
-            if n >= ACQUIRES / 10 {
-                took_ns.push(now_ns() - before);
-            }
-            guard.release().await.expect("it was held");
-        }
-        client.close().await.expect("it answers");
-        took_ns.sort_unstable();
-        took_ns[ACQUIRES / 2]
-    })
 }
 
 /// The Rust twin of `kept.c`.
@@ -124,7 +86,7 @@ async fn kept_in_rust(cluster: &Cluster) -> Result<(u64, u64), leasehold::Error>
 }
 
 fn kept_locks(cluster: &Cluster, root: &Path) {
-    println!("\nround      C use   Rust use  C contender  Rust contender");
+    println!("round      C use   Rust use  C contender  Rust contender");
     for round in 1..=ROUNDS {
         let mut c = Command::new(root.join("kept"));
         let c = output(c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list()));
@@ -142,7 +104,7 @@ fn main() {
     let mut make = Command::new("make");
     make.arg("-C").arg(package).args(["install", "PREFIX=/"]).env_remove("MAKEFLAGS");
     output(make.arg(format!("DESTDIR={}", root.display())));
-    for name in ["speed", "kept", "hot"] {
+    for name in ["kept", "hot"] {
         let mut cc = Command::new("cc");
         cc.args(["-O2", "-std=c11", "-D_GNU_SOURCE", "-pthread", "-o"]).arg(root.join(name));
         cc.arg(package.join(format!("benches/{name}.c"))).arg("-I").arg(root.join("include"));
@@ -152,14 +114,6 @@ fn main() {
     let cluster = Cluster::start(Spec::with_default_timings()).expect("it starts");
     if std::env::args().any(|argument| argument == "java") {
         return java::measure(&cluster, package, &root);
-    }
-    let mut c = Program::in_c(&cluster, &root, ACQUIRES);
-    println!("round  C acquire  Rust acquire  ratio  remaining_ns");
-    for round in 1..=ROUNDS {
-        let Round { acquire_us: c_us, check_ns } = c.round();
-        let rust_us = through_rust(&cluster.endpoint_list()) as f64 / 1e3;
-        let ratio = c_us / rust_us;
-        println!("{round:>5}  {c_us:>6.0} us  {rust_us:>9.0} us  {ratio:>5.2}  {check_ns:>9.1} ns");
     }
     kept_locks(&cluster, &root);
     println!("\nin ns: remaining_ns, progress, wanted, empty dispatch, release p50 and p99.9");

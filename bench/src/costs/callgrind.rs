@@ -1,4 +1,4 @@
-//! Runs programs under Valgrind's Callgrind, and reads how many instructions they have executed.
+//! Runs programs under Valgrind's Callgrind, and reads what it has counted.
 
 use std::fs;
 use std::io;
@@ -17,6 +17,37 @@ const UNCOUNTED: [&str; 5] = [
     "*::publish_wal",
 ];
 
+/// A core's own caches, as size, ways and line: 32 KiB each for code and data, and then 512 KiB. They are the
+/// same on every machine.
+const CACHES: [&str; 4] =
+    ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=524288,8,64"];
+
+/// What is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Instructions in user space.
+    Instructions,
+    /// Accesses that miss all of `CACHES`. What the kernel and other processes evict is not simulated.
+    Misses,
+}
+
+impl Unit {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Instructions => "instructions",
+            Self::Misses => "cache misses",
+        }
+    }
+
+    /// Returns the names of Callgrind's events that add up to it.
+    const fn events(self) -> &'static [&'static str] {
+        match self {
+            Self::Instructions => &["Ir"],
+            Self::Misses => &["ILmr", "DLmr", "DLmw"],
+        }
+    }
+}
+
 /// Fails unless the programs that this module needs are installed.
 pub(super) fn require() -> io::Result<()> {
     let version = Command::new("valgrind").arg("--version").output();
@@ -24,11 +55,14 @@ pub(super) fn require() -> io::Result<()> {
 }
 
 /// Returns `program` under Callgrind, which writes its profile to `profile` when the program ends.
-pub(super) fn wrap(program: &Command, profile: &Path) -> Command {
+pub(super) fn wrap(program: &Command, profile: &Path, unit: Unit) -> Command {
     let mut command = Command::new("valgrind");
     command.args(["--tool=callgrind", "--quiet", "--fair-sched=yes"]);
     command.args(UNCOUNTED.map(|function| format!("--toggle-collect={function}")));
     command.arg("--collect-atstart=yes");
+    if unit == Unit::Misses {
+        command.args(CACHES);
+    }
     // Callgrind would count a copy with `rep movsb` as one instruction for each byte.
     let never = |name| format!("glibc.cpu.x86_rep_{name}_threshold={}", u32::MAX);
     command.env("GLIBC_TUNABLES", ["movsb", "stosb"].map(never).join(":"));
@@ -37,16 +71,20 @@ pub(super) fn wrap(program: &Command, profile: &Path) -> Command {
     command
 }
 
-/// Returns the number of instructions in a profile.
-pub(super) fn instructions(profile: &Path) -> io::Result<u64> {
+/// Returns the total of a profile.
+pub(super) fn total(profile: &Path, unit: Unit) -> io::Result<u64> {
     let text = fs::read_to_string(profile)?;
-    let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.parse().ok());
+    let words = |name| Some(text.lines().find_map(|line| line.strip_prefix(name))?.split(' '));
+    let total = words("events: ").zip(words("totals: ")).and_then(|(events, totals)| {
+        let wanted = events.zip(totals).filter(|(event, _)| unit.events().contains(event));
+        wanted.map(|(_, total)| total.parse::<u64>().ok()).sum()
+    });
     total.ok_or_else(|| io::Error::other(format!("{} has no total", profile.display())))
 }
 
 /// Moves what a running program has counted since the last call into the file `to`. `profile` is
 /// what `wrap` was given.
-pub(super) fn take(pid: u32, profile: &Path, to: &Path) -> io::Result<u64> {
+pub(super) fn take(pid: u32, profile: &Path, to: &Path) -> io::Result<()> {
     let output = Command::new("vgdb").arg(format!("--pid={pid}")).arg("dump").output()?;
     // Callgrind numbers the files of one program from 1 on.
     let numbered = |number| PathBuf::from(format!("{}.{number}", profile.display()));
@@ -54,6 +92,5 @@ pub(super) fn take(pid: u32, profile: &Path, to: &Path) -> io::Result<u64> {
         let why = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("Callgrind wrote no profile: {why}")));
     };
-    fs::rename(file, to)?;
-    instructions(to)
+    fs::rename(file, to)
 }

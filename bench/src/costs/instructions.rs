@@ -1,5 +1,5 @@
-//! Instructions in user space for each operation, as Callgrind counts them. Unlike times, they hardly
-//! depend on the machine's load.
+//! Instructions or cache misses in user space for each operation, as Callgrind counts them. Unlike times,
+//! they hardly depend on the machine's load.
 //!
 //! Callgrind slows a program down so much that its batches could change, and with them the work for each
 //! operation. So the table shows the size of the batches, with and without Callgrind.
@@ -13,6 +13,7 @@ use std::process::Command;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use serde::Serialize;
 
+pub use super::callgrind::Unit;
 use super::{PUBLISHED_AFTER, callgrind};
 use crate::compare::Case;
 use crate::load::tasks::{Keys, Threads};
@@ -120,11 +121,11 @@ pub struct Instructions {
 }
 
 /// Counts a load, and leaves the profiles in `dir`.
-pub fn count(load: Load, dir: &Path) -> io::Result<Instructions> {
+pub fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
     callgrind::require()?;
     leasehold_harness::process::raise_open_files()?;
     std::fs::create_dir_all(dir)?;
-    let ([leader, follower], counted_batch) = CountedNodes::start(load, dir)?.count()?;
+    let ([leader, follower], counted_batch) = CountedNodes::start(load, unit, dir)?.count()?;
 
     let spec = load.spec()?;
     let settings = spec.keys.as_ref().map(leasehold_harness::keys::Keys::address_settings);
@@ -132,12 +133,12 @@ pub fn count(load: Load, dir: &Path) -> io::Result<Instructions> {
     let target = Target::of(&cluster)?;
     let address = format!("{}{}", target.leader, settings.unwrap_or_default());
     let ((), commands, entries) = proposed(&cluster, || load.send(&target, load.plan()))?;
-    let rust = count_client(load, &load.profile(dir, "rust"), |plan| {
+    let rust = count_client(load, unit, &load.profile(dir, "rust"), |plan| {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("send").arg(&address).arg(serde_json::to_string(&plan)?);
         Ok((command, |output| output.trim().parse().unwrap_or(0)))
     })?;
-    let c = count_client(load, &load.profile(dir, "c"), |plan| {
+    let c = count_client(load, unit, &load.profile(dir, "c"), |plan| {
         let command = c::command(&address, plan, Keys::Distinct, "events")?;
         // After the time of its start, it prints a line for each operation.
         Ok((command, |output| output.lines().skip(1).count() as u64))
@@ -155,9 +156,10 @@ pub fn send(address: &str, plan: &str) -> io::Result<()> {
 }
 
 /// Returns a table with a column for each load.
-pub fn table(results: &[Instructions]) -> Table {
+pub fn table(results: &[Instructions], unit: Unit) -> Table {
     let headings = results.iter().map(|result| result.load.name());
-    let mut table = Table::new(["instructions per operation"].into_iter().chain(headings));
+    let title = format!("{} per operation", unit.name());
+    let mut table = Table::new([title.as_str()].into_iter().chain(headings));
     for (index, program) in Counts::PROGRAMS.into_iter().enumerate() {
         table.row(program, results.iter().map(|result| number(result.counts.by_program()[index])));
     }
@@ -189,17 +191,18 @@ type Sender = (Command, fn(&str) -> u64);
 /// Counts a long and a short run. Their difference leaves out the program's start and end.
 fn count_client(
     load: Load,
+    unit: Unit,
     profile: &Path,
     sender: impl Fn(Plan) -> io::Result<Sender>,
 ) -> io::Result<f64> {
     let run = |run_ms| {
         let (command, operations) = sender(Plan { run_ms, ..load.plan() })?;
-        let output = callgrind::wrap(&command, profile).output()?;
+        let output = callgrind::wrap(&command, profile, unit).output()?;
         if !output.status.success() {
             return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
         }
         let operations = operations(&String::from_utf8_lossy(&output.stdout));
-        Ok((callgrind::instructions(profile)? as f64, operations as f64))
+        Ok((callgrind::total(profile, unit)? as f64, operations as f64))
     };
     let (short, long) = (run(RUN_MS / 3)?, run(RUN_MS)?);
     Ok((long.0 - short.0) / (long.1 - short.1))
@@ -208,26 +211,30 @@ fn count_client(
 /// A cluster whose nodes run under Callgrind.
 struct CountedNodes {
     load: Load,
+    unit: Unit,
     cluster: Cluster,
     target: Target,
     dir: PathBuf,
 }
 
 impl CountedNodes {
-    fn start(load: Load, dir: &Path) -> io::Result<Self> {
+    fn start(load: Load, unit: Unit, dir: &Path) -> io::Result<Self> {
         let mut cluster = Cluster::prepare(load.spec()?)?;
         for id in cluster.ids() {
-            cluster.spawn_as(id, callgrind::wrap(&cluster.command(id)?, &dir.join("node.%p")))?;
+            cluster
+                .spawn_as(id, callgrind::wrap(&cluster.command(id)?, &dir.join("node.%p"), unit))?;
         }
         cluster.wait_ready(2 * PATIENCE)?;
-        Ok(Self { load, target: Target::of(&cluster)?, cluster, dir: dir.to_owned() })
+        Ok(Self { load, unit, target: Target::of(&cluster)?, cluster, dir: dir.to_owned() })
     }
 
     /// Returns the instructions of the leader and of a follower since the last call.
     fn take(&self) -> io::Result<[u64; 2]> {
         let take = |pid: u32, program| {
             let running = self.dir.join(format!("node.{pid}"));
-            callgrind::take(pid, &running, &self.load.profile(&self.dir, program))
+            let profile = self.load.profile(&self.dir, program);
+            callgrind::take(pid, &running, &profile)?;
+            callgrind::total(&profile, self.unit)
         };
         Ok([take(self.target.nodes[0], "leader")?, take(self.target.nodes[1], "follower")?])
     }

@@ -83,7 +83,7 @@ fn measure(options: &Options) -> Result<Vec<Cell>, Fault> {
             }
             drivers.reverse();
         }
-        let of = |name| times.get(name).cloned().unwrap_or_default();
+        let of = |name: &str| times.get(name).cloned().unwrap_or_default();
         for (interface, peer) in chosen.iter().copied().filter(|(name, _)| !of(name).is_empty()) {
             let (ours, rust, etcd) = (of(interface), of("rust"), of(peer));
             cells.push(Cell { job: job.clone(), interface, ours, rust, etcd });

@@ -1,4 +1,4 @@
-//! What the Java library adds to the C library, and how soon the lock of a killed JVM passes on.
+//! What a check costs in Java, and how soon the lock of a killed JVM passes on.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,10 +12,8 @@ use leasehold_harness::languages::java::tool;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::{Program, Round, output};
+use crate::{Program, output};
 
-/// Rounds are short, so that a change in the machine's speed affects all programs alike.
-const ACQUIRES: usize = 20;
 const ROUNDS: usize = 200;
 const WARM_UP_ROUNDS: usize = 50;
 const KILLS: usize = 25;
@@ -31,44 +29,19 @@ pub(crate) fn measure(cluster: &Cluster, package: &Path, root: &Path) {
     output(tool("javac").args(["-cp", &class_path, "-d"]).arg(root).args(sources));
 
     let options = ["--enable-native-access=ALL-UNNAMED", "-XX:-UsePerfData", "-cp", &class_path];
-    let in_java = |kind: &[&str]| {
+    for (call, thread) in [("check", "platform"), ("check", "virtual"), ("progress", "platform")] {
         let mut java = tool("java");
-        java.args(options).args(["Speed", &cluster.endpoint_list(), &ACQUIRES.to_string()]);
-        java.args(kind);
-        Program::start(java)
-    };
-    let in_c = Program::in_c(cluster, root, ACQUIRES);
-    compare([in_c, in_java(&["platform"]), in_java(&["virtual"])]);
-    time_progress(in_java(&["platform", "progress"]));
+        java.args(options).args(["Speed", &cluster.endpoint_list(), call, thread]);
+        let mut program = Program::start(java);
+        let rounds: Vec<_> = (0..WARM_UP_ROUNDS + ROUNDS).map(|_| program.round()).collect();
+        heading(&format!("On a {thread} thread"));
+        row(&format!("{call}, ns"), rounds.into_iter().skip(WARM_UP_ROUNDS));
+    }
     kill_holders(cluster, || {
         let mut guard = cluster.command_line().expect("it is built");
         guard.args(["guard", "--"]).arg(tool("java").get_program()).args(options).arg("Holder");
         Program::start(guard)
     });
-}
-
-fn compare(mut programs: [Program; 3]) {
-    let mut rounds: [Vec<Round>; 3] = Default::default();
-    for round in 0..WARM_UP_ROUNDS + ROUNDS {
-        for (program, rounds) in programs.iter_mut().zip(&mut rounds) {
-            let measured = program.round();
-            if round >= WARM_UP_ROUNDS {
-                rounds.push(measured);
-            }
-        }
-    }
-    for (name, own) in ["C", "Java, platform thread", "Java, virtual thread"].iter().zip(&rounds) {
-        heading(name);
-        row("acquire, us", own.iter().map(|round| round.acquire_us));
-        row("ratio to C", own.iter().zip(&rounds[0]).map(|(own, c)| own.acquire_us / c.acquire_us));
-        row("validity check, ns", own.iter().map(|round| round.check_ns));
-    }
-}
-
-fn time_progress(mut program: Program) {
-    let rounds: Vec<_> = (0..WARM_UP_ROUNDS + ROUNDS).map(|_| program.round().check_ns).collect();
-    heading("Java, progress timeout");
-    row("report of progress, ns", rounds.into_iter().skip(WARM_UP_ROUNDS));
 }
 
 /// Kills one holder after the other, each time with another JVM waiting for the lock.

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use leasehold_bench::compare::{self, Options, System};
-use leasehold_bench::costs::instructions::{self, Load};
+use leasehold_bench::costs::instructions::{self, Load, Unit};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
 #[cfg(feature = "peers")]
@@ -146,10 +146,10 @@ pub(crate) fn check_costs(report: &mut Report) -> io::Result<()> {
 pub(crate) fn check_instructions(dir: &Path, report: &mut Report) -> io::Result<()> {
     const ATTEMPTS: usize = 3;
     for load in Load::ALL {
-        let mut result = instructions::count(load, dir)?;
+        let mut result = instructions::count(load, Unit::Instructions, dir)?;
         for _ in 1..ATTEMPTS {
             if !result.regressions().is_empty() {
-                result.keep_lower(&instructions::count(load, dir)?);
+                result.keep_lower(&instructions::count(load, Unit::Instructions, dir)?);
             }
         }
         for regression in result.regressions() {
@@ -157,6 +157,13 @@ pub(crate) fn check_instructions(dir: &Path, report: &mut Report) -> io::Result<
         }
         report.instructions.push(result);
     }
-    show(report, &instructions::table(&report.instructions));
+    show(report, &instructions::table(&report.instructions, Unit::Instructions));
+    Ok(())
+}
+
+/// They have no record, because they vary with the addresses that the allocator happens to choose.
+pub(crate) fn count_misses(dir: &Path, report: &mut Report) -> io::Result<()> {
+    let counts = Load::ALL.into_iter().map(|load| instructions::count(load, Unit::Misses, dir));
+    show(report, &instructions::table(&counts.collect::<io::Result<Vec<_>>>()?, Unit::Misses));
     Ok(())
 }

@@ -190,6 +190,9 @@ enum Command {
         /// Valgrind.
         #[arg(long, value_name = "DIR")]
         instructions: Option<PathBuf>,
+        /// With that, count the misses of a simulated cache.
+        #[arg(long, requires = "instructions")]
+        misses: bool,
     },
     /// Be the Rust client whose instructions `costs` counts.
     #[command(hide = true)]
@@ -391,8 +394,11 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             goal(report, !names.is_empty(), "the results are complete enough for a chart");
             Ok(())
         }
-        Command::Costs { instructions: None } => compare::check_costs(report),
-        Command::Costs { instructions: Some(ref dir) } => compare::check_instructions(dir, report),
+        Command::Costs { ref instructions, misses } => match instructions {
+            None => compare::check_costs(report),
+            Some(dir) if misses => compare::count_misses(dir, report),
+            Some(dir) => compare::check_instructions(dir, report),
+        },
         Command::Send { ref address, ref plan } => instructions::send(address, plan),
         Command::ProbeNode(ref options) => probe::node::run(options),
         Command::Check { ref file } => check_history(file, report),
