@@ -632,10 +632,14 @@ int leasehold_list(leasehold_client client, const char *prefix, const char *afte
  *         leasehold_call call = {event->source};
  *         if (leasehold_await_call(call, 0, NULL, &error)) fprintf(stderr, "%s\n", error.text);
  *
- * A twin fails at once, and makes no call, if the library refuses the request without asking the
- * cluster. Otherwise the outcome is reported once: by leasehold_await_call, or else as
+ * A twin fails at once, and makes no call, if it is given a bad handle or argument, or a lock that
+ * is not held. Otherwise the outcome is reported once: by leasehold_await_call, or else as
  * LEASEHOLD_EVENT_ANSWERED, whose `user` is the one given here. The time limit is that of
- * LEASEHOLD_FOREVER. Every call must be ended, by leasehold_await_call or leasehold_call_end. */
+ * LEASEHOLD_FOREVER. Every call must be ended, by leasehold_await_call or leasehold_call_end, also after
+ * leasehold_close. If that comes before the answer, the outcome is LEASEHOLD_BAD_HANDLE with an `applied` of -1.
+ *
+ * The changes of one lock are sent one at a time, and a release fails those that are left. Beyond 16
+ * without an answer, their outcome is LEASEHOLD_BUSY. */
 
 /* If this fails, the lock stays as it was. After leasehold_close, only leasehold_release works. */
 int leasehold_begin_release(leasehold_lock lock, void *user, leasehold_call *call,
@@ -690,7 +694,7 @@ typedef struct {
     size_t key_size;               /* the library's sizeof(leasehold_key) */
     const leasehold_claim *claims; /* for a copy in one piece: each key's holders, then its waiters */
     size_t claims_len;
-    const char *texts;             /* and the bytes of all their keys, labels and values */
+    const char *texts;             /* and all their texts, each key after those of its claims */
     size_t texts_len;
     const leasehold_lock *locks;
     size_t locks_len;
@@ -709,8 +713,7 @@ static inline const leasehold_key *leasehold_key_at(const leasehold_answer *answ
  * `timeout_ms` has passed and the call goes on. Any other failure ends the call, and so does a success
  * if `answer` is NULL.
  *
- * Otherwise `*answer` and all that it points to stay valid until leasehold_call_end, even if the client
- * is closed meanwhile. */
+ * Otherwise `*answer` and all that it points to stay valid until leasehold_call_end. */
 int leasehold_await_call(leasehold_call call, int64_t timeout_ms, const leasehold_answer **answer,
                          leasehold_error *error);
 

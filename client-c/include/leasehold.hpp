@@ -109,7 +109,7 @@ public:
     using Owner::Owner;
 
     // Returns the answer, which lives as long as this object, or nullptr if the time has passed first.
-    // Throws if the request has failed.
+    // Throws if the request has failed, which ends the call.
     const leasehold_answer *wait(Limit timeout = {}) const {
         const leasehold_answer *answer = nullptr;
         detail::wait(leasehold_await_call, handle(), detail::ms(timeout), &answer);

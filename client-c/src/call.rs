@@ -36,7 +36,7 @@ struct State {
 enum Phase {
     Asking,
     Answered(Result<Answer, Failure>),
-    /// The program may read the answer until it ends the call, even beyond the client's close.
+    /// The program may read the answer until it ends the call.
     Lent(Box<Lent<Laid>>),
     Over,
 }
@@ -120,16 +120,15 @@ impl Call {
         vec![Event { code, ..Event::new(EventKind::Answered) }]
     }
 
-    /// Ends the call of a client that is being closed. Returns false if its answer is lent.
-    pub(crate) fn end_with_client(&self) -> bool {
+    /// Follows the close of its client, which the call outlasts.
+    pub(crate) fn cut_off(self: &Arc<Self>) {
+        self.settle(Err(Failure::cut_off()));
         let mut state = self.state();
-        if matches!(state.phase, Phase::Lent(_)) {
-            return false;
+        // The close releases the locks that the program has not taken yet.
+        if matches!(&state.phase, Phase::Answered(Ok(answer)) if answer.guards.is_some()) {
+            let unwanted = mem::replace(&mut state.phase, Phase::Answered(Err(Failure::cut_off())));
+            drop((state, unwanted));
         }
-        let unwanted = mem::replace(&mut state.phase, Phase::Over);
-        drop((state, unwanted));
-        self.answered.notify_all();
-        true
     }
 
     fn end(self: &Arc<Self>) {

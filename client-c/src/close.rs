@@ -121,9 +121,11 @@ pub(crate) fn note_release(lock: &Lock, limit: Limit) {
     }
 }
 
-/// Ends a call, unless the program reads its answer.
+/// Only the program ends a call, so that it learns the outcome.
 fn may_go(object: &Object) -> bool {
-    if let Object::Call(call) = object { call.end_with_client() } else { true }
+    let Object::Call(call) = object else { return true };
+    call.cut_off();
+    false
 }
 
 fn is_granted(object: &Object) -> bool {

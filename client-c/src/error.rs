@@ -50,6 +50,8 @@ pub(crate) struct Failure {
     pub(crate) holder: u64,
     /// When the same call can succeed, in milliseconds from now, or -1.
     pub(crate) retry_ms: i64,
+    /// Whether the request may have taken effect, although the code does not say so.
+    pub(crate) is_uncertain: bool,
 }
 
 impl Failure {
@@ -60,7 +62,13 @@ impl Failure {
 
     pub(crate) fn new(code: ErrorCode, text: impl AsRef<str>) -> Self {
         let text = format!("{}: {}", meaning(code).0, text.as_ref());
-        Self { code, text, holder: 0, retry_ms: -1 }
+        Self { code, text, holder: 0, retry_ms: -1, is_uncertain: false }
+    }
+
+    /// The failure of a request that the close of its client has overtaken.
+    pub(crate) fn cut_off() -> Self {
+        let failure = Self::new(BAD_HANDLE, "the client was closed before the cluster answered");
+        Self { is_uncertain: true, ..failure }
     }
 
     /// 0 if the request had no effect, -1 if that is unknown.
@@ -70,7 +78,7 @@ impl Failure {
             code if code.0 >= BAD_ARGUMENT.0 => false,
             code => code.class() == ErrorClass::Unknown,
         };
-        -i32::from(unknown)
+        -i32::from(unknown || self.is_uncertain)
     }
 }
 
@@ -85,7 +93,7 @@ pub(crate) fn from_api(error: &leasehold::Error) -> Failure {
         None => -1,
     };
     let holder = error.holder().map_or(0, |token| token.0);
-    Failure { code: error.code(), text: error.to_string(), holder, retry_ms }
+    Failure { code: error.code(), text: error.to_string(), holder, retry_ms, is_uncertain: false }
 }
 
 /// The code of a loss.

@@ -31,7 +31,11 @@ impl Request {
         let answer = async move {
             // After a fault or a close, that is the reason, whatever else went wrong.
             let closed = || own.upgrade()?.check().err();
-            let explain = |error| closed().unwrap_or_else(|| error::from_api(&error));
+            let explain = |error| {
+                let failure = error::from_api(&error);
+                let is_uncertain = failure.applied() < 0;
+                closed().map_or(failure, |closed| Failure { is_uncertain, ..closed })
+            };
             answer.await.map(Into::into).map_err(explain)
         };
         Self { client: Arc::clone(client), answer: Box::pin(answer) }

@@ -1,20 +1,20 @@
 """Requests other than those for a lock. The C library sends them, and no thread is started for one.
 
-A thread waits for the answer in C. An event loop or a greenlet waits for its event instead.
+A thread waits for the answer in C, and an event loop waits for its event. Only gevent needs a thread.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ctypes
-import queue
 import time
-from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Iterator
+from typing import Any, Generic, TypeVar, cast
 
 from . import _library, _waiting
 from ._errors import Error
 from ._events import Dispatcher, on_loop
+from ._keys import Key, keys_of
 
 Result = TypeVar("Result")
 
@@ -32,7 +32,7 @@ class Call(Generic[Result]):
     def __init__(
         self,
         dispatcher: Dispatcher,
-        read: Callable[[_library.AnswerReport], Result] | None,
+        read: Callable[[_library.AnswerReport], Any] | None,
         begin: Callable[..., None],
         *arguments: object,
     ) -> None:
@@ -44,14 +44,15 @@ class Call(Generic[Result]):
 
     def wait(self, seconds: float | None = None) -> Result:
         """Sends the request, and returns its result."""
-        if self._dispatcher.is_green:
-            return self._wait_for_event(seconds)
+        return _waiting.wait(lambda: self._wait(seconds)) if _waiting.is_green() else self._wait(seconds)
+
+    def _wait(self, seconds: float | None) -> Result:
         end = None if seconds is None else time.monotonic() + seconds
         try:
             self._begin(*self._arguments, 0, self._handle)
             while True:
                 try:
-                    return self._take(_waiting.DEAF_MS)
+                    return self._finish(self._take(_waiting.DEAF_MS))
                 except Error as error:
                     if error.code != _PENDING:
                         raise
@@ -74,25 +75,19 @@ class Call(Generic[Result]):
         try:
             self._begin(*self._arguments, number, self._handle)
             await answered
-            return self._take_now()
+            return await self._finish_async(self._take_now())
         finally:
             if timer is not None:
                 timer.cancel()
             self._end(number)
 
-    def _wait_for_event(self, seconds: float | None) -> Result:
-        events: queue.SimpleQueue[object] = queue.SimpleQueue()
-        number = self._dispatcher.add(events.put)
-        try:
-            self._begin(*self._arguments, number, self._handle)
-            events.get(timeout=seconds)
-            return self._take_now()
-        except queue.Empty:
-            raise _library.error_of(_DEADLINE) from None
-        finally:
-            self._end(number)
+    def _finish(self, read: Any) -> Result:
+        return cast("Result", read)
 
-    def _take_now(self) -> Result:
+    async def _finish_async(self, read: Any) -> Result:
+        return self._finish(read)
+
+    def _take_now(self) -> Any:
         try:
             return self._take(0)
         except Error as error:
@@ -108,3 +103,20 @@ class Call(Generic[Result]):
     def _end(self, number: int) -> None:
         self._dispatcher.remove(number)
         _library.call_end(self._handle, None)
+
+
+class Reading(Call[list[Key]]):
+    """A call whose answer has keys. An event loop goes on between their pieces."""
+
+    def __init__(self, dispatcher: Dispatcher, begin: Callable[..., None], *arguments: object) -> None:
+        super().__init__(dispatcher, keys_of, begin, *arguments)
+
+    def _finish(self, read: Iterator[list[Key]]) -> list[Key]:
+        return [key for piece in read for key in piece]
+
+    async def _finish_async(self, read: Iterator[list[Key]]) -> list[Key]:
+        keys = next(read, [])
+        for piece in read:
+            keys += piece
+            await asyncio.sleep(0)
+        return keys

@@ -16,11 +16,11 @@ from typing import Any
 
 from . import _arguments, _library, _waiting
 from ._arguments import File, data, milliseconds, text
-from ._calls import Call
+from ._calls import Call, Reading
 from ._errors import Error
 from ._events import Dispatcher, Event
 from ._group import Group
-from ._keys import Key, keys_of
+from ._keys import Key
 from ._library import FOREVER
 from ._lock import Lock, Notices, ReleaseRequest, prepare_close
 from ._users import Closer
@@ -285,7 +285,10 @@ class Client(_library.HasHandle):
     def request_release(
         self, key: str | bytes, token: int, reason: str = "", *, within: float = 10
     ) -> None:
-        """Asks the holder with this token to release the key within so many seconds."""
+        """Asks the holder with this token to release the key within so many seconds.
+
+        Raises LockLost if that hold has ended. Your own locks are not affected.
+        """
         self._request_release(key, token, reason, within).wait()
 
     async def request_release_async(
@@ -395,14 +398,14 @@ class Client(_library.HasHandle):
 
     def _get(self, key: str | bytes, stale: bool) -> Call[builtins.list[Key]]:
         arguments = self._client, text("key", key), bool(stale)
-        return Call(self._dispatcher, keys_of, _library.begin_get, *arguments)
+        return Reading(self._dispatcher, _library.begin_get, *arguments)
 
     def _list(
         self, prefix: str | bytes, after: str | bytes, limit: int | None, stale: bool
     ) -> Call[builtins.list[Key]]:
         most = 0 if limit is None else _arguments.whole("limit", limit, 1, _NUMBER_MAX)
         arguments = self._client, text("prefix", prefix), text("after", after), most, bool(stale)
-        return Call(self._dispatcher, keys_of, _library.begin_list, *arguments)
+        return Reading(self._dispatcher, _library.begin_list, *arguments)
 
     def _request_release(
         self, key: str | bytes, token: int, reason: str, within: float

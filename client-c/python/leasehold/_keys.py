@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from . import _library
 
 _CLAIM_SIZE = struct.calcsize(_library.CLAIM)
+# Keys that are copied at a time: about a millisecond of work.
+_PIECE_LEN = 512
+
+_Record = tuple[Any, ...]
 
 
 class Claim(NamedTuple):
@@ -36,13 +40,23 @@ class Key(NamedTuple):
     age: float | None  # the greatest age of a stale read; None if that is unknown
 
 
-def keys_of(answer: _library.AnswerReport) -> list[Key]:
-    """Copies the keys of an answer.
+def keys_of(answer: _library.AnswerReport) -> Iterator[list[Key]]:
+    """Copies the keys of an answer, piece by piece. In its texts, each key follows its claims."""
+    claims, base = answer.claims, answer.texts
+    for first in range(0, answer.keys_len, _PIECE_LEN):
+        count = min(_PIECE_LEN, answer.keys_len - first)
+        keys = list(_records(_library.KEY, answer.key_size, answer.keys + first * answer.key_size, count))
+        claims_len, end = sum([key[2] + key[3] for key in keys]), keys[-1][0] + keys[-1][1]
+        texts = _library.copy(base, end - base)
+        yield _piece(keys, _records(_library.CLAIM, _CLAIM_SIZE, claims, claims_len), texts, base)
+        claims, base = claims and claims + claims_len * _CLAIM_SIZE, end
 
-    A listing can have a hundred thousand, so this works on three copies in one piece each, and calls no
-    function of Python for a key.
+
+def _piece(keys: Iterable[_Record], of_claims: Iterable[_Record], texts: bytes, base: int) -> list[Key]:
+    """A listing can have a hundred thousand keys, so this calls no function of Python for one.
+
+    base: the address from which `texts` was copied
     """
-    base, texts = answer.texts, _library.copy(answer.texts, answer.texts_len)
     make: Any = tuple.__new__
     claims = [
         make(Claim, (
@@ -55,7 +69,7 @@ def keys_of(answer: _library.AnswerReport) -> list[Key]:
             None if remaining_ms < 0 else remaining_ms / 1000,
         ))
         for token, label, label_len, value, value_len, since_ms, remaining_ms, shared, permits
-        in _records(_library.CLAIM, _CLAIM_SIZE, answer.claims, answer.claims_len)
+        in of_claims
     ]  # fmt: skip
     end = 0
     return [
@@ -70,10 +84,10 @@ def keys_of(answer: _library.AnswerReport) -> list[Key]:
             None if age_ms < 0 else age_ms / 1000,
         ))
         for key, key_len, holders, waiters, holders_total, waiters_total, limit, delays, age_ms
-        in _records(_library.KEY, answer.key_size, answer.keys, answer.keys_len)
+        in keys
     ]  # fmt: skip
 
 
-def _records(fields: str, size: int, start: int | None, count: int) -> Iterator[tuple[Any, ...]]:
+def _records(fields: str, size: int, start: int | None, count: int) -> Iterator[_Record]:
     """The first fields of each struct of an array."""
     return struct.iter_unpack(f"{fields}{size - struct.calcsize(fields)}x", _library.copy(start, count * size))

@@ -371,7 +371,7 @@ class Lock(_library.HasHandle):
 
     def _outcome_at_hand(self) -> Event | None:
         """Waits briefly in C, which saves a free key the hop through the dispatcher's thread."""
-        if self._dispatcher.is_green:
+        if _waiting.is_green():
             return None
         try:
             _library.wait(self._handle, _waiting.DEAF_MS)

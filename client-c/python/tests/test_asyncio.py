@@ -42,6 +42,14 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
         start.assert_not_called()
         self.assertEqual(await self.client.list_async("asyncio/calls/"), [])
 
+    async def test_a_long_listing_is_whole_and_lets_the_loop_run(self) -> None:
+        keys = [f"asyncio/long/{number:04}" for number in range(1600)]
+        await asyncio.gather(*(self.client.lock(key, value=key).acquire_async() for key in keys))
+        with mock.patch("asyncio.sleep", wraps=asyncio.sleep) as sleep:
+            listed = await self.client.list_async("asyncio/long/")
+        self.assertGreater(sleep.call_count, 1)
+        self.assertEqual([(it.key, it.holders[0].value.decode()) for it in listed], list(zip(keys, keys)))
+
     async def test_a_block_never_runs_without_the_lock(self) -> None:
         async with self.client.lock("asyncio/held"):
             other = enter(self, connect())

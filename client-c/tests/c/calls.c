@@ -119,14 +119,17 @@ int main(int argc, char **argv) {
     hand_over(session);
     several(session, other);
 
-    /* An answer outlasts the close, and a call without one does not. */
-    leasehold_call unread;
-    OK(leasehold_begin_get(client, "calls/free", 0, &user, &unread, &error));
+    /* Calls outlast the close, and none claims that a request which was sent had no effect. */
+    leasehold_call crossing;
+    leasehold_lock last;
     OK(leasehold_begin_get(client, "calls/free", 0, &user, &call, &error));
     const leasehold_answer *answer = answer_of();
+    OK(leasehold_acquire(other, "calls/last", 0, NULL, &last, &error));
+    OK(leasehold_begin_release(last, &user, &crossing, &error));
     OK(leasehold_close(client, 5000, &error));
     CHECK(strcmp(leasehold_key_at(answer, 0)->key, "calls/free") == 0);
     OK(leasehold_call_end(call, &error));
-    FAILS(LEASEHOLD_BAD_HANDLE, leasehold_await_call(unread, 0, NULL, &error));
+    int code = leasehold_await_call(crossing, 0, NULL, &error);
+    CHECK(code == 0 || (code == LEASEHOLD_BAD_HANDLE && error.applied == -1));
     return 0;
 }

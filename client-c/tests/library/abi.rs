@@ -50,7 +50,9 @@ fn constants(header: &str) -> BTreeMap<String, i64> {
 
 /// Names of the functions that the header declares and does not define.
 fn functions(header: &str) -> BTreeSet<String> {
-    let outside = header.split(';').filter(|part| !part.contains("typedef"));
+    let outside = header
+        .split(';')
+        .filter(|part| !part.contains("typedef") && !part.contains("static inline"));
     let names = outside.filter_map(|part| {
         let declaration = part.trim().lines().last().map(|_| part.trim())?;
         let before = declaration.strip_suffix(')')?.split_once('(')?.0;
@@ -152,6 +154,7 @@ fn c_type(rust: &str) -> String {
         "Texts" => "const char *const *",
         "KeyHandler" => "leasehold_key_handler",
         "Want" => "leasehold_want",
+        "AnswerReport" => "leasehold_answer",
         "GrantReport" => "leasehold_grant",
         "AcquisitionReport" => "leasehold_acquisition",
         "MetricsReport" => "leasehold_metrics",
@@ -233,7 +236,7 @@ fn nothing_that_older_programs_rely_on_has_changed() {
     let recorded = fs::read_to_string(&record).expect("it is in the repository");
     // These structs may grow: the size of the first is a field of it, and the library makes the
     // others.
-    let grows = ["leasehold_options ", "leasehold_event ", "leasehold_key "];
+    let grows = ["leasehold_options ", "leasehold_event ", "leasehold_key ", "leasehold_answer "];
     let may_grow = |line: &&str| !grows.iter().any(|name| line.starts_with(name));
     let gone: Vec<&str> =
         recorded.lines().filter(may_grow).filter(|line| !now.contains(line)).collect();

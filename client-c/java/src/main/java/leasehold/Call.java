@@ -117,8 +117,9 @@ final class Call<T> {
     private synchronized T take() {
         long answer = Native.awaitCall(handle, key, 0);
         if (answer == 0) {
-            dispatcher.checkRunning();
-            throw new IllegalStateException("the call has no answer");
+            // The dispatcher has stopped, but the request may still take effect.
+            Failure ending = dispatcher.ending();
+            throw new Failure(ending.code(), ending.text(), -1).toException(null);
         }
         return read == null ? null : read.apply(answer);
     }

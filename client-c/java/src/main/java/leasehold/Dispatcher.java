@@ -78,13 +78,16 @@ final class Dispatcher {
     }
 
     void checkRunning() {
-        if (last.get() == closed) {
-            throw Failure.closed("client").toException(null);
+        if (last.get() != null) {
+            throw ending().toException(null);
         }
-        if (last.get() == broken) {
-            String text = "library_fault: close this client: " + fault;
-            throw new Failure(ErrorCode.LIBRARY_FAULT, text).toException(null);
-        }
+    }
+
+    /** Says why the dispatcher has stopped. */
+    Failure ending() {
+        return last.get() == broken
+                ? new Failure(ErrorCode.LIBRARY_FAULT, "library_fault: close this client: " + fault)
+                : Failure.closed("client");
     }
 
     /** Ends all waits, and reports all locks as lost. */
