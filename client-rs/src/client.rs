@@ -11,6 +11,7 @@ use leasehold_protocol::reply::{Claimed, OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
 use leasehold_protocol::shard::{check_key, check_reason, shard_of};
 use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::admin::Identity;
 use crate::clock::BootTime;
@@ -21,7 +22,7 @@ use crate::election::Election;
 use crate::engine::completions::Answer;
 use crate::engine::worker::Worker;
 use crate::engine::{Engine, dial};
-use crate::error::{Error, Failure, runtime_ended, unexpected_reply};
+use crate::error::{Error, Failure, Hindrance, runtime_ended, unexpected_reply};
 use crate::lock::millis;
 use crate::metrics::Metrics;
 use crate::session::{Session, SessionBuilder};
@@ -30,6 +31,9 @@ use crate::threads::{self, ThreadId};
 use crate::timer;
 use crate::users::Caller;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
+
+/// Pages of listings that are requested at a time. A lock's answer waits behind them, on the link and in the client.
+const PAGES_MAX: usize = 16;
 
 /// A client's thread that is later than this, at its start or at a deadline, counts as starved.
 const THREAD_LATE_MAX: Duration = Duration::from_millis(100);
@@ -74,6 +78,8 @@ pub(crate) struct ClientInner {
     pub(crate) engine: Arc<Engine>,
     pub(crate) config: Config,
     shards: u32,
+    /// See `PAGES_MAX`.
+    pages: Semaphore,
     /// The client's own thread, which goes on for a moment to send the last releases.
     worker: Option<Arc<Worker>>,
 }
@@ -137,7 +143,8 @@ impl Client {
         if let Some(cluster) = &config.cluster {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }
-        let mut inner = ClientInner { engine, config, shards: 0, worker };
+        let mut inner =
+            ClientInner { engine, config, shards: 0, pages: Semaphore::new(PAGES_MAX), worker };
         let connected = tokio::select! {
             biased;
             connected = inner.answer(Core::connect) => connected,
@@ -151,6 +158,8 @@ impl Client {
                 let advice = "; set LEASEHOLD_ENDPOINTS, or start a node with `leaseholdd dev`";
                 failure = why;
                 failure.message += if is_default { advice } else { "" };
+            } else if failure.code == ErrorCode::QUOTA_REACHED {
+                failure.hindrance = Some(Hindrance::ConnectionQuota);
             }
             return Err(Error::from(failure).about("no endpoint could be used"));
         }
@@ -390,6 +399,17 @@ impl ClientInner {
     /// Returns the client's own thread, if it has one.
     fn thread(&self) -> Option<ThreadId> {
         self.worker.as_deref().map(Worker::id)
+    }
+
+    /// Waits until a listing may ask for a page.
+    pub(crate) async fn room_for_page(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        tokio::select! {
+            biased;
+            room = self.pages.acquire() => Ok(room.expect("nothing closes it")),
+            () = self.time_limit(self.config.timing().call) => {
+                Err(Failure::new(ErrorCode::BUSY, "this client's earlier listings still wait for the cluster"))
+            }
+        }
     }
 
     /// Resolves after `limit`, even if the client's own thread does not run.

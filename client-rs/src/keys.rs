@@ -234,6 +234,9 @@ impl ListKeys {
         let (shard, prefix, freshness) = (rest.shard, self.prefix.clone(), self.freshness);
         let limit = limit.min(PAGE_LEN_MAX as usize) as u32;
         let request = ListRequest { shard, prefix, after, limit, freshness, timeout_ms: 0 };
+        // A stale listing must work in an outage, when the others keep their room.
+        let is_stale = freshness == Freshness::Stale;
+        let _room = if is_stale { None } else { Some(self.client.inner.room_for_page().await?) };
         let page = read(&self.client, shard, Request::List(request)).await?;
         (rest.page_len, rest.more) = (page.keys.len(), page.more);
         rest.keys.extend(states(page));

@@ -131,6 +131,7 @@ fn a_lost_connection_keeps_nothing_for_its_client() {
         assert!(connection.conn.borrow().output_len() > 0, "INVALID: everything was sent");
 
         drop((unread, writer));
+        drop(SimRt::spawn(port.connections.clone().run_deadlines::<SimEnv>(SimClock)));
         serving.await.expect("it ends");
         assert!(port.front.waiting.borrow().is_some(), "INVALID: nothing waits");
         let conn = connection.conn.borrow();
