@@ -163,7 +163,7 @@ impl<E: Env> Shard<E> {
             let resent = self.waits.borrow().resent(*wait);
             resent.is_some_and(|it| it.under == leadership && it.via != via)
         };
-        let waits = waits.iter().filter(|wait| !has_moved(*wait));
+        let waits = waits.iter().filter(|wait| !has_moved(wait));
         let cancels =
             waits.filter_map(|&(lease, number)| cancel(&self.state.borrow(), lease, number));
         self.propose_chores(leadership, cancels.collect()).await?;
