@@ -13,6 +13,7 @@ use std::time::Duration;
 use leasehold_protocol::access::{AccessAction, AccessReply, AccessRequest, Apply, Proposal};
 use leasehold_protocol::codec;
 use leasehold_protocol::command::Command;
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Secret, ShardId};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{RenewRequest, Request};
