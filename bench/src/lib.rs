@@ -9,6 +9,12 @@ pub mod failover;
 pub mod growth;
 #[cfg(feature = "peers")]
 pub mod interfaces;
+/// Times every feature through every interface, in a build with the feature `peers`.
+#[cfg(not(feature = "peers"))]
+pub mod interfaces {
+    mod options;
+    pub use options::Options;
+}
 pub mod load;
 pub mod neighbours;
 pub mod network;

@@ -7,47 +7,21 @@ mod etcd;
 mod grpc;
 mod job;
 mod library;
+mod options;
 mod pipe;
 mod stage;
 pub mod tables;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 
-use clap::value_parser;
 use leasehold_harness::process;
 
 use self::driver::{Driver, Fault};
 use self::job::Job;
+pub use self::options::Options;
 use self::stage::{INTERFACES, Stage};
 use self::tables::Cell;
-
-/// What to measure.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Options {
-    /// Chooses the sizes.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// Multiplies the large sizes, to show how time grows with the work.
-    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
-    scale: u8,
-    /// Number of rounds.
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
-    rounds: u8,
-    /// Only the jobs whose names contain this.
-    #[arg(long, default_value = "")]
-    jobs: String,
-    /// Only Rust, and the interfaces whose names contain this.
-    #[arg(long, default_value = "")]
-    through: String,
-    /// The directory that `bench/interfaces/build.sh` has filled.
-    #[arg(long, default_value = "target/interfaces")]
-    programs: PathBuf,
-    /// Print one row for each job.
-    #[arg(long)]
-    pub short: bool,
-}
 
 /// Returns the cells, in the order of the jobs. Progress goes to standard error.
 pub fn run(options: &Options) -> io::Result<Vec<Cell>> {

@@ -8,9 +8,7 @@ use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::instructions::{self, Load, Unit};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
-#[cfg(feature = "peers")]
-use leasehold_bench::interfaces;
-use leasehold_bench::{neighbours, scorecard, storage};
+use leasehold_bench::{interfaces, neighbours, scorecard, storage};
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
@@ -64,6 +62,11 @@ pub(crate) fn run(spec: &Spec, mut options: Options, report: &mut Report) -> io:
     }
     report.comparison = Some(comparison);
     Ok(())
+}
+
+#[cfg(not(feature = "peers"))]
+pub(crate) fn run_interfaces(_: &interfaces::Options, _: &mut Report) -> io::Result<()> {
+    Err(io::Error::other("this build has no clients of other systems: use `make interfaces`"))
 }
 
 #[cfg(feature = "peers")]

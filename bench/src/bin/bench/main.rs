@@ -169,7 +169,6 @@ enum Command {
     Compare(Options),
     /// Time every feature through every interface on a secured cluster, beside etcd's client for that
     /// language. Exits with 1 if one is slower than etcd's.
-    #[cfg(feature = "peers")]
     Interfaces(leasehold_bench::interfaces::Options),
     /// Measure latency with the data in memory, on the local disk and on models of network disks, beside
     /// etcd and the limit probe. The models need root and FUSE.
@@ -380,7 +379,6 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
         Command::Compare(ref options) => {
             compare::run(&spec(cli, options.tls)?, options.clone(), report)
         }
-        #[cfg(feature = "peers")]
         Command::Interfaces(ref options) => compare::run_interfaces(options, report),
         Command::Storage(ref options) => {
             compare::run_storage(&spec(cli, false)?, options.clone(), report)
