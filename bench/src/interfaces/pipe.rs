@@ -47,7 +47,7 @@ fn requests(job: &Job, key: &str) -> Option<Vec<Value>> {
 }
 
 fn list(prefix: &str, after: &str) -> Value {
-    json!({ "op": "ls", "prefix": prefix, "after": after })
+    json!({ "op": "ls", "prefix": prefix, "after": after, "limit": u32::MAX })
 }
 
 impl Pipe {

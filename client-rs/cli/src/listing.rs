@@ -65,6 +65,9 @@ impl Scope {
             let list =
                 client.list(prefix.as_str()).after(after).limit(limit).max_bytes(PAGE_BYTES_MAX);
             let page = if stale { list.stale() } else { list }.await?;
+            if is_single {
+                return Ok((page.keys, page.more));
+            }
             let last = page.keys.last().filter(|_| page.more).map(|read| read.info.key.clone());
             end = end.into_iter().chain(last).min();
             found.extend(page.keys);

@@ -7,7 +7,7 @@ use leasehold::keys::{Holder, KeyState};
 
 use super::exit::CliError;
 use super::get::age;
-use super::listing::{JsonArray, Scope, summary};
+use super::listing::{JsonArray, Scope};
 use super::options::Options;
 use super::output::Table;
 use super::times::lasted;
@@ -33,7 +33,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     let client = options.connect().await?;
     let scope = Scope::of(&client, &args.prefix).await;
     let (mut after, mut remaining) = (args.after, args.limit as usize);
-    let (mut array, mut rows) = (JsonArray::default(), Vec::new());
+    let (mut array, mut shown) = (JsonArray::default(), Shown::default());
     let more = loop {
         let (keys, more) = scope.page(&client, &after, remaining, args.stale).await?;
         let Some(last) = keys.last() else { break false };
@@ -42,35 +42,52 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         if options.json {
             array.print(&keys)?;
         } else {
-            rows.extend(keys.into_iter().map(summary));
+            shown.add(keys);
         }
         if !more || remaining == 0 {
             break more;
         }
     };
-    if options.json { array.end() } else { show(&rows) }?;
+    if options.json { array.end() } else { shown.print() }?;
     if more {
         hint(&format!("more keys follow: --after {after}"));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(keys: &[KeyState]) -> Result<(), CliError> {
-    if keys.is_empty() {
-        hint("no such key is held or waited for");
-        return Ok(());
+/// The lines of a listing so far. Its keys are not kept, because they can be large.
+#[derive(Default)]
+struct Shown {
+    table: Option<Table>,
+    /// The keys may come from several nodes; the oldest stale read counts.
+    oldest: Option<KeyState>,
+}
+
+impl Shown {
+    fn add(&mut self, keys: Vec<KeyState>) {
+        add_rows(self.table.get_or_insert_with(|| table(&[])), &keys);
+        let stale = keys.into_iter().filter(|read| read.stale).chain(self.oldest.take());
+        self.oldest = stale.max_by_key(|read| read.age.unwrap_or(Duration::MAX));
     }
-    table(keys).print()?;
-    // The keys of a listing may come from several nodes; the oldest read counts.
-    match keys.iter().max_by_key(|read| read.age.unwrap_or(Duration::MAX)) {
-        Some(oldest) if oldest.stale => say(&format!("read from one node{}", age(oldest))),
-        _ => Ok(()),
+
+    fn print(self) -> Result<(), CliError> {
+        let Some(table) = self.table else {
+            hint("no such key is held or waited for");
+            return Ok(());
+        };
+        table.print()?;
+        self.oldest.map_or(Ok(()), |oldest| say(&format!("read from one node{}", age(&oldest))))
     }
 }
 
 /// Returns a table with one line per key.
 pub(super) fn table(keys: &[KeyState]) -> Table {
     let mut table = Table::new(&["KEY", "HELD BY", "TOKEN", "FOR", "WAITING"]);
+    add_rows(&mut table, keys);
+    table
+}
+
+fn add_rows(table: &mut Table, keys: &[KeyState]) {
     for KeyState { info, .. } in keys {
         let first = info.holders.first();
         let of_first = |text: fn(&Holder) -> String| first.map_or_else(|| "-".to_owned(), text);
@@ -86,5 +103,4 @@ pub(super) fn table(keys: &[KeyState]) -> Table {
             info.waiters_total.to_string(),
         ]);
     }
-    table
 }

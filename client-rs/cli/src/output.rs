@@ -4,6 +4,7 @@
 //! terminal. The only ones that do are written here: colours, and what replaces a `LiveLine` or the
 //! lines of a `Screen`.
 
+use std::borrow::Cow;
 use std::io::{IsTerminal, Stdout, Write, stderr, stdout};
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -91,7 +92,11 @@ impl Table {
     }
 
     pub(super) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().map(|cell| printable(&cell).into_owned()).collect());
+        let shown = |cell: String| match printable(&cell) {
+            Cow::Owned(escaped) => escaped,
+            Cow::Borrowed(_) => cell,
+        };
+        self.rows.push(cells.into_iter().map(shown).collect());
     }
 
     pub(super) fn print(&self) -> Result<(), CliError> {

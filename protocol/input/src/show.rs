@@ -38,7 +38,9 @@ pub const fn is_hidden(letter: char) -> bool {
 
 /// Escapes hidden characters as JSON does. So a line of JSON keeps its meaning.
 pub fn printable(line: &str) -> Cow<'_, str> {
-    if !line.contains(is_hidden) {
+    // Without an early exit, this compares many bytes at a time.
+    let is_plain = line.bytes().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~'));
+    if is_plain || !line.contains(is_hidden) {
         return line.into();
     }
     let mut text = String::new();

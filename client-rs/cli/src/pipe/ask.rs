@@ -16,9 +16,9 @@ use super::super::options::Options;
 use super::super::{json, member, status, why};
 use super::request::{Ask, ForceRelease, Ls, TransferLeader};
 
-/// Maximum number of keys or sessions in one reply.
+/// Maximum number of sessions in one reply, and the default for keys.
 const PAGE_MAX: u32 = 1000;
-/// Maximum size of the keys in one reply. A full page of exclusive locks always fits.
+/// Maximum size of the keys in one reply. A default page of exclusive locks always fits.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// What a request is answered with.
@@ -86,7 +86,8 @@ fn page(limit: Option<NonZeroU32>) -> Result<usize, CliError> {
 }
 
 async fn list(client: &Client, ls: &Ls) -> Result<KeyPage, CliError> {
-    let list = client.list(&*ls.prefix).after(&*ls.after).limit(page(ls.limit)?);
+    let limit = ls.limit.map_or(PAGE_MAX, NonZeroU32::get);
+    let list = client.list(&*ls.prefix).after(&*ls.after).limit(limit as usize);
     let list = list.max_bytes(PAGE_BYTES_MAX);
     Ok(if ls.stale { list.stale() } else { list }.await?)
 }

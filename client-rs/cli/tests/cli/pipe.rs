@@ -333,7 +333,6 @@ fn pipe_says_what_is_wrong_with_what_it_is_told() {
         // The one that is wrong comes after the other in the order of bytes.
         (json!({"op": "acquire_each", "keys": ["e", long]}), "key_too_long", "kkk"),
         (json!({"op": "acquire_each", "keys": ["x", "x"]}), "duplicate_key", "x: "),
-        (json!({"op": "ls", "limit": 1001}), "malformed", "1 to 1000"),
         (json!({"op": "sessions", "limit": 1001}), "malformed", "1 to 1000"),
         (
             json!({"op": "member_add", "node": 9, "peer": "h:1", "client": "bad address"}),
