@@ -412,6 +412,11 @@ impl ClientInner {
         }
     }
 
+    /// Returns room for a page that a listing can do without, unless another page waits for it.
+    pub(crate) fn spare_room_for_page(&self) -> Option<SemaphorePermit<'_>> {
+        self.pages.try_acquire().ok()
+    }
+
     /// Resolves after `limit`, even if the client's own thread does not run.
     async fn time_limit(&self, limit: Duration) {
         if self.worker.is_some() && !threads::is_ours() {

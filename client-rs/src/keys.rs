@@ -1,20 +1,16 @@
 //! Reading keys: who holds them, and who waits.
 
-use std::cmp::Ordering;
-use std::collections::binary_heap::PeekMut;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+mod pages;
+
+use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
-use futures_util::future::try_join_all;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
-use leasehold_protocol::limits::PAGE_LEN_MAX;
 use leasehold_protocol::reply::{KeysReply, Reply};
-use leasehold_protocol::request::{
-    CauseRequest, Freshness, GetRequest, ListRequest, Request, WaitersRequest,
-};
+use leasehold_protocol::request::{CauseRequest, Freshness, GetRequest, Request, WaitersRequest};
 use leasehold_protocol::shard::{check_key, check_key_bound};
 
 pub use leasehold_protocol::event::EndReason;
@@ -23,7 +19,6 @@ pub use leasehold_protocol::reply::{
 };
 
 use crate::client::Client;
-use crate::core::watch::info_bytes;
 use crate::error::{Error, unexpected_reply};
 
 /// Keys in a listing unless another limit is set.
@@ -193,94 +188,6 @@ impl ListKeys {
         self.freshness = Freshness::Stale;
         self
     }
-
-    /// Merges the shards' pages. When one runs out, all shards that are low on keys are read at once.
-    async fn run(self) -> Result<KeyPage, Error> {
-        check_page(&self.prefix, &self.after)?;
-        let unread =
-            |shard| Rest { shard: ShardId(shard), keys: VecDeque::new(), page_len: 0, more: true };
-        let mut rests: BinaryHeap<_> = (0..self.client.shards()).map(unread).collect();
-        let (mut keys, mut bytes) = (Vec::<KeyState>::new(), 0);
-        loop {
-            let Some(mut rest) = rests.peek_mut() else { return Ok(KeyPage { keys, more: false }) };
-            if keys.len() == self.limit {
-                return Ok(KeyPage { keys, more: true });
-            }
-            let Some(state) = rest.keys.pop_front() else {
-                drop(rest);
-                let after = keys.last().map_or(&self.after[..], |last| last.info.key.as_bytes());
-                let share = share_of(self.limit - keys.len(), rests.len());
-                let filled = try_join_all(rests.drain().map(|rest| self.fill(rest, after, share)));
-                rests = filled.await?.into_iter().filter(|rest| !rest.is_done()).collect();
-                continue;
-            };
-            bytes += info_bytes(&state.info);
-            if bytes > self.max_bytes && !keys.is_empty() {
-                return Ok(KeyPage { keys, more: true });
-            }
-            keys.push(state);
-            if rest.is_done() {
-                PeekMut::pop(rest);
-            }
-        }
-    }
-
-    /// Reads a shard's next page, unless half of the last one is left. The listing has come to `after`.
-    async fn fill(&self, mut rest: Rest, after: &[u8], limit: usize) -> Result<Rest, Error> {
-        if !rest.more || rest.keys.len() > rest.page_len / 2 {
-            return Ok(rest);
-        }
-        let after = rest.keys.back().map_or(after, |last| last.info.key.as_bytes()).to_vec();
-        let (shard, prefix, freshness) = (rest.shard, self.prefix.clone(), self.freshness);
-        let limit = limit.min(PAGE_LEN_MAX as usize) as u32;
-        let request = ListRequest { shard, prefix, after, limit, freshness, timeout_ms: 0 };
-        // A stale listing must work in an outage, when the others keep their room.
-        let is_stale = freshness == Freshness::Stale;
-        let _room = if is_stale { None } else { Some(self.client.inner.room_for_page().await?) };
-        let page = read(&self.client, shard, Request::List(request)).await?;
-        (rest.page_len, rest.more) = (page.keys.len(), page.more);
-        rest.keys.extend(states(page));
-        Ok(rest)
-    }
-}
-
-/// Returns how many of the next keys one shard will have at most, nearly always. Keys are spread by a
-/// hash, so this is the mean and at least two standard deviations.
-const fn share_of(keys: usize, shards: usize) -> usize {
-    (keys / shards).saturating_add(keys.isqrt())
-}
-
-/// The keys of a shard that are not in the listing yet. The greatest must be read first, or else has the
-/// lowest next key.
-#[derive(PartialEq, Eq)]
-struct Rest {
-    shard: ShardId,
-    keys: VecDeque<KeyState>,
-    /// The number of keys in the last page.
-    page_len: usize,
-    more: bool,
-}
-
-impl Rest {
-    fn is_done(&self) -> bool {
-        self.keys.is_empty() && !self.more
-    }
-
-    fn next_key(&self) -> Option<&str> {
-        self.keys.front().map(|state| state.info.key.as_str())
-    }
-}
-
-impl Ord for Rest {
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.next_key().cmp(&self.next_key())
-    }
-}
-
-impl PartialOrd for Rest {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
 }
 
 impl IntoFuture for ListKeys {
@@ -288,7 +195,7 @@ impl IntoFuture for ListKeys {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(pages::merge(self))
     }
 }
 

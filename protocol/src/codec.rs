@@ -19,8 +19,8 @@ use crate::frame::{self, EncodeError, Header};
 use crate::ids::RequestId;
 use crate::kind;
 use crate::limits::{
-    ACKS_MAX, AUTH_LEN_MAX, CLIENT_BODY_MAX, LABEL_LEN_MAX, PAGE_LEN_MAX, RENEW_BATCH_MAX,
-    REPLY_BODY_MAX,
+    ACKS_MAX, AUTH_LEN_MAX, CLIENT_BODY_MAX, LABEL_LEN_MAX, PAGE_LEN_MAX, PAGE_SKIP_MAX,
+    RENEW_BATCH_MAX, REPLY_BODY_MAX,
 };
 use crate::packed::assert_packed;
 use crate::reply::Reply;
@@ -140,6 +140,7 @@ impl Request {
             Self::Renew(_) => kind::RENEW,
             Self::Get(_) => kind::GET,
             Self::List(_) => kind::LIST,
+            Self::ListAhead(_) => kind::LIST_AHEAD,
             Self::Sessions(_) => kind::SESSIONS,
             Self::Holds(_) => kind::HOLDS,
             Self::Status(_) => kind::STATUS,
@@ -182,6 +183,7 @@ impl Request {
             Self::Renew(body) => encode_into(body, out),
             Self::Get(body) => encode_into(body, out),
             Self::List(body) => encode_into(body, out),
+            Self::ListAhead(body) => encode_into(body, out),
             Self::Sessions(body) => encode_into(body, out),
             Self::Holds(body) => encode_into(body, out),
             Self::Status(body) => encode_into(body, out),
@@ -215,6 +217,7 @@ impl Request {
             kind::RENEW => Self::Renew(body_of(kind, body)?),
             kind::GET => Self::Get(body_of(kind, body)?),
             kind::LIST => Self::List(body_of(kind, body)?),
+            kind::LIST_AHEAD => Self::ListAhead(body_of(kind, body)?),
             kind::SESSIONS => Self::Sessions(body_of(kind, body)?),
             kind::HOLDS => Self::Holds(body_of(kind, body)?),
             kind::STATUS => Self::Status(body_of(kind, body)?),
@@ -253,6 +256,8 @@ impl Request {
             Self::Label(told) => at_most("label", told.label.len(), LABEL_LEN_MAX),
             Self::Renew(renew) => at_most("items", renew.items.len(), RENEW_BATCH_MAX),
             Self::List(list) => at_most("limit", list.limit as usize, page_max),
+            Self::ListAhead(ahead) => at_most("limit", ahead.list.limit as usize, page_max)
+                .and(at_most("skip", ahead.skip as usize, PAGE_SKIP_MAX as usize)),
             Self::History(history) => at_most("limit", history.limit as usize, page_max),
             Self::Sessions(sessions) => at_most("limit", sessions.limit as usize, page_max),
             Self::Command(request) => match &request.command {
@@ -419,8 +424,8 @@ mod tests {
     use crate::command::Caller;
     use crate::ids::{ClusterId, HoldSetVersion, LeaseId, Number, Secret, ShardId};
     use crate::request::{
-        ClientHello, CommandRequest, Freshness, ListRequest, RenewItem, RenewRequest,
-        SessionsRequest,
+        ClientHello, CommandRequest, Freshness, ListAheadRequest, ListRequest, RenewItem,
+        RenewRequest, SessionsRequest,
     };
 
     fn with_acks(count: usize) -> [Request; 3] {
@@ -466,17 +471,20 @@ mod tests {
         })
     }
 
-    fn with_limit(limit: u32) -> [Request; 2] {
+    fn list(limit: u32) -> ListRequest {
+        let (shard, prefix, after, freshness) = (ShardId(0), vec![], vec![], Freshness::Stale);
+        ListRequest { shard, prefix, after, limit, freshness, timeout_ms: 1 }
+    }
+
+    fn with_skip(skip: u32) -> Request {
+        Request::ListAhead(ListAheadRequest { list: list(1), skip })
+    }
+
+    fn with_limit(limit: u32) -> [Request; 3] {
         let (shard, timeout_ms) = (ShardId(0), 1);
         [
-            Request::List(ListRequest {
-                shard,
-                prefix: vec![],
-                after: vec![],
-                limit,
-                freshness: Freshness::Stale,
-                timeout_ms,
-            }),
+            Request::List(list(limit)),
+            Request::ListAhead(ListAheadRequest { list: list(limit), skip: 1 }),
             Request::Sessions(SessionsRequest { shard, after: LeaseId(0), limit, timeout_ms }),
         ]
     }
@@ -489,12 +497,17 @@ mod tests {
 
     #[test]
     fn every_count_is_taken_at_its_bound_and_refused_above() {
-        let at_bound = [with_items(RENEW_BATCH_MAX), with_auth(AUTH_LEN_MAX)];
+        let at_bound =
+            [with_items(RENEW_BATCH_MAX), with_auth(AUTH_LEN_MAX), with_skip(PAGE_SKIP_MAX)];
         let all = at_bound.into_iter().chain(with_acks(ACKS_MAX)).chain(with_limit(PAGE_LEN_MAX));
         for request in all {
             assert_eq!(decoded(&request), Ok(request));
         }
-        let above = [with_items(RENEW_BATCH_MAX + 1), with_auth(AUTH_LEN_MAX + 1)];
+        let above = [
+            with_items(RENEW_BATCH_MAX + 1),
+            with_auth(AUTH_LEN_MAX + 1),
+            with_skip(PAGE_SKIP_MAX + 1),
+        ];
         let all = above.into_iter().chain(with_acks(ACKS_MAX + 1)).chain(with_limit(257));
         for request in all {
             assert_eq!(decoded(&request), Err(ErrorCode::TOO_MANY_ITEMS), "{request:?}");

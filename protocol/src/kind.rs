@@ -61,6 +61,8 @@ pub const ACCESS: u8 = 28;
 pub const LABEL: u8 = 29;
 /// A `LoadRequest`.
 pub const LOAD: u8 = 30;
+/// A `ListAheadRequest`.
+pub const LIST_AHEAD: u8 = 31;
 
 /// A `ServerHello`.
 pub const SERVER_HELLO: u8 = 129;
@@ -139,6 +141,7 @@ pub const fn name(kind: u8) -> &'static str {
         RENEW => "renew",
         GET => "get",
         LIST => "list",
+        LIST_AHEAD => "list_ahead",
         SESSIONS => "sessions",
         HOLDS => "holds",
         STATUS => "status",

@@ -77,6 +77,8 @@ pub const PEER_BODY_MAX: usize = 4 * 1024 * 1024;
 pub const RENEW_BATCH_MAX: usize = 1024;
 /// Maximum number of entries of one page of a listing.
 pub const PAGE_LEN_MAX: u32 = 256;
+/// Maximum number of keys that a page of a listing passes over.
+pub const PAGE_SKIP_MAX: u32 = 2048;
 /// Maximum number of requests of one connection without a final reply; waiting acquires count.
 pub const IN_FLIGHT_MAX: usize = 16 * 1024;
 /// Additional requests beyond `IN_FLIGHT_MAX` that only renew or end something (renew, cancel,

@@ -118,6 +118,16 @@ pub struct ListRequest {
     pub timeout_ms: u32,
 }
 
+/// Reads a later page, so that a client can ask for it before it has the one before.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct ListAheadRequest {
+    /// The page, if nothing were skipped.
+    pub list: ListRequest,
+    /// Number of keys to pass over first, at most `PAGE_SKIP_MAX`.
+    #[rkyv(with = Packed)]
+    pub skip: u32,
+}
+
 /// Reads a page of the live leases of one shard, in id order.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct SessionsRequest {
@@ -383,6 +393,8 @@ pub enum Request {
     Label(LabelRequest),
     /// Kind 30.
     Load(LoadRequest),
+    /// Kind 31.
+    ListAhead(ListAheadRequest),
 }
 
 impl Request {
@@ -413,6 +425,7 @@ impl Request {
             | Self::Renew(_)
             | Self::Get(_)
             | Self::List(_)
+            | Self::ListAhead(_)
             | Self::Sessions(_)
             | Self::Holds(_)
             | Self::Status(_)

@@ -18,7 +18,7 @@ use leasehold_protocol::reply::{
     RenewReply, RenewResult, Reply, Role, ServerHello, SessionsReply, ShardStatus, StatusReply,
     WaitersReply,
 };
-use leasehold_protocol::request::{Freshness, RenewItem, Request, ShortenRequest};
+use leasehold_protocol::request::{Freshness, ListRequest, RenewItem, Request, ShortenRequest};
 use leasehold_protocol::watch::{
     WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom, WatchRequest, WatchState,
 };
@@ -61,6 +61,11 @@ pub struct Authority {
     pub claims_are_silent: bool,
     /// Watches begin with a state from before the key was used, as on a node that lags.
     pub watches_lag: bool,
+    /// What is added to the keys that a page of a listing skips, as if so many had gone meanwhile. With `None`,
+    /// such pages are refused.
+    pub skip_shift: Option<isize>,
+    /// Pages of listings that were asked for without skipping.
+    pub next_pages: u64,
     pub(crate) faults: Faults,
     grants: u64,
     reads: u64,
@@ -88,6 +93,8 @@ impl Authority {
             reads_are_silent: false,
             claims_are_silent: false,
             watches_lag: false,
+            skip_shift: Some(0),
+            next_pages: 0,
             faults: Faults::default(),
             grants: 0,
             reads: 0,
@@ -95,6 +102,14 @@ impl Authority {
         authority.apply(&Command::Begin { token_base: Token(1000) }, 0);
         authority.apply(&Command::Upgrade { to: leasehold_protocol::command::Level::V2 }, 0);
         authority
+    }
+
+    fn list(&mut self, body: &ListRequest, skip: usize, now: u64) -> Reply {
+        self.next_pages += u64::from(skip == 0);
+        let (keys, more) =
+            self.state.list_later(&body.prefix, &body.after, skip, body.limit as usize);
+        let keys = keys.into_iter().map(|info| self.with_remaining(info, now)).collect();
+        self.keys(keys, more, body.freshness)
     }
 
     fn apply(&mut self, command: &Command, now: u64) -> Outcome {
@@ -253,11 +268,13 @@ impl Authority {
                 let info = self.with_remaining(info, now);
                 self.keys(vec![info], false, body.freshness)
             }
-            Request::List(body) => {
-                let (keys, more) = self.state.list(&body.prefix, &body.after, body.limit as usize);
-                let keys = keys.into_iter().map(|info| self.with_remaining(info, now)).collect();
-                self.keys(keys, more, body.freshness)
-            }
+            Request::List(body) => self.list(&body, 0, now),
+            Request::ListAhead(body) => match self.skip_shift {
+                Some(shift) => {
+                    self.list(&body.list, (body.skip as usize).saturating_add_signed(shift), now)
+                }
+                None => error(ErrorCode::UNKNOWN_KIND),
+            },
             Request::Sessions(body) => {
                 let (sessions, more) = self.state.sessions(body.after, body.limit as usize);
                 Reply::Sessions(SessionsReply { revision: self.state.revision(), sessions, more })

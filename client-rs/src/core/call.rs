@@ -8,7 +8,7 @@ use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::{
-    ClaimRequest, CommandRequest, Freshness, GetRequest, ListRequest, Request,
+    ClaimRequest, CommandRequest, Freshness, GetRequest, ListAheadRequest, ListRequest, Request,
 };
 
 use super::exchange::Owner;
@@ -128,6 +128,10 @@ const fn is_idempotent(request: &Request) -> bool {
         request,
         Request::Get(GetRequest { freshness: Freshness::Linearizable, .. })
             | Request::List(ListRequest { freshness: Freshness::Linearizable, .. })
+            | Request::ListAhead(ListAheadRequest {
+                list: ListRequest { freshness: Freshness::Linearizable, .. },
+                ..
+            })
             | Request::Sessions(_)
             | Request::History(_)
             | Request::Waiters(_)
@@ -176,6 +180,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Renew(body) => body.timeout_ms = timeout_ms,
         Request::Get(body) => body.timeout_ms = timeout_ms,
         Request::List(body) => body.timeout_ms = timeout_ms,
+        Request::ListAhead(body) => body.list.timeout_ms = timeout_ms,
         Request::Sessions(body) => body.timeout_ms = timeout_ms,
         Request::Holds(body) => body.timeout_ms = timeout_ms,
         Request::Claim(body) => body.timeout_ms = timeout_ms,

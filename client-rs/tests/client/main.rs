@@ -11,6 +11,7 @@ mod group;
 mod hot_loop;
 mod interrupted;
 mod layers;
+mod listing;
 mod min_hold;
 mod package;
 mod rotation;

@@ -32,9 +32,9 @@ use leasehold_protocol::reply::{
 };
 use leasehold_protocol::request::{
     AbandonLaterRequest, AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, ClientHello,
-    CommandRequest, Freshness, GetRequest, HoldsRequest, ListRequest, ProvedRequest, RenewItem,
-    RenewRequest, Request, SessionsRequest, ShortenRequest, StatusRequest, TransferRequest,
-    WaitersRequest,
+    CommandRequest, Freshness, GetRequest, HoldsRequest, ListAheadRequest, ListRequest,
+    ProvedRequest, RenewItem, RenewRequest, Request, SessionsRequest, ShortenRequest,
+    StatusRequest, TransferRequest, WaitersRequest,
 };
 use leasehold_protocol::watch::{
     Cursor, UnwatchRequest, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom,
@@ -440,21 +440,14 @@ fn proved_request() -> ProvedRequest {
 pub fn requests() -> Vec<(&'static str, Request)> {
     let (shard, timeout_ms) = (ShardId(3), 5_000);
     let item = RenewItem { lease: LeaseId(7), secret: SECRET, version: HoldSetVersion(2) };
+    let (prefix, after, freshness) = (b"jobs/".to_vec(), b"jobs/a".to_vec(), Freshness::Stale);
+    let list = ListRequest { shard, prefix, after, limit: 100, freshness, timeout_ms };
     let mut all = vec![
         ("hello", Request::Hello(client_hello())),
         ("renew", Request::Renew(RenewRequest { shard, timeout_ms, items: vec![item, item] })),
         ("get", Request::Get(get_request())),
-        (
-            "list",
-            Request::List(ListRequest {
-                shard,
-                prefix: b"jobs/".to_vec(),
-                after: b"jobs/a".to_vec(),
-                limit: 100,
-                freshness: Freshness::Stale,
-                timeout_ms,
-            }),
-        ),
+        ("list", Request::List(list.clone())),
+        ("list-ahead", Request::ListAhead(ListAheadRequest { list, skip: 247 })),
         (
             "sessions",
             Request::Sessions(SessionsRequest { shard, after: LeaseId(6), limit: 256, timeout_ms }),

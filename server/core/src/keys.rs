@@ -112,19 +112,22 @@ impl Keys {
         recent
     }
 
-    /// Iterates over the names that start with `prefix` and are above `after`, in byte order.
-    pub(crate) fn names<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        after: &[u8],
-    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let recent = self.recent.iter().map(|(key, _)| &**key);
-        let mut recent: Vec<_> =
-            recent.filter(|name| name.starts_with(prefix) && *name > after).collect();
-        recent.sort_unstable();
+    /// Returns the first `count` names that start with `prefix` and are above `after`, in byte order.
+    ///
+    /// Reads few of the settled ones, because a page that lies ahead passes over most.
+    pub(crate) fn names(&self, prefix: &[u8], after: &[u8], count: usize) -> Vec<&[u8]> {
         let from = if after >= prefix { Bound::Excluded(after) } else { Bound::Included(prefix) };
         let settled = self.names.iter_from(from).map(|(name, ())| &**name);
-        merge(recent, settled.take_while(move |name| name.starts_with(prefix)), |a, b| a < b)
+        let mut names: Vec<_> = settled.take(count).collect();
+        names.truncate(names.partition_point(|name| name.starts_with(prefix)));
+        let end = names.last().copied().filter(|_| names.len() == count);
+        for name in self.recent.iter().map(|(key, _)| &**key) {
+            if name.starts_with(prefix) && name > after && end.is_none_or(|end| name < end) {
+                names.insert(names.partition_point(|other| *other < name), name);
+            }
+        }
+        names.truncate(count);
+        names
     }
 
     /// Whether listings have this key once, if it is in the table, and no key that is not.
@@ -184,7 +187,10 @@ mod tests {
         for (prefix, after) in [("", ""), ("1/", ""), ("1/", "1/4"), ("1/1", "0"), ("1/", "2")] {
             let (prefix, after) = (prefix.as_bytes(), after.as_bytes());
             let expected = names.iter().filter(|name| name.starts_with(prefix) && **name > after);
-            assert!(keys.names(prefix, after).eq(expected.copied()));
+            for count in [0, 1, 50, usize::MAX] {
+                let names = keys.names(prefix, after, count);
+                assert!(names.iter().eq(expected.clone().take(count)));
+            }
         }
     }
 

@@ -238,25 +238,41 @@ impl State {
     /// `prefix` and are above `after`, at most `limit` keys and about `PAGE_BYTES_MAX` bytes. The
     /// flag is true if more keys follow.
     pub fn list(&self, prefix: &[u8], after: &[u8], limit: usize) -> (Vec<KeyInfo>, bool) {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for name in self.keys.names(prefix, after) {
-            if page.len() >= limit {
-                return (page, true);
-            }
-            let info = self.key_info(name);
+        self.list_later(prefix, after, 0, limit)
+    }
+
+    /// Like `list`, but passes over the first `skip` keys.
+    pub fn list_later(
+        &self,
+        prefix: &[u8],
+        after: &[u8],
+        skip: usize,
+        limit: usize,
+    ) -> (Vec<KeyInfo>, bool) {
+        // One more shows whether the page is the last.
+        let names = self.keys.names(prefix, after, limit.saturating_add(skip + 1));
+        let names = names.get(skip..).unwrap_or_default();
+        // In a loop of their own, the look-ups wait for memory side by side.
+        let look_up = |&name| (name, self.keys.get(KeyRef::new(name)));
+        let entries: Vec<_> = names.iter().take(limit).map(look_up).collect();
+        let (mut page, mut bytes) = (Vec::with_capacity(entries.len()), 0);
+        for (name, entry) in entries {
+            let info =
+                self.describe(name, entry.expect("a listed key is in the table"), LeaseId(0));
             bytes += size_of(&info);
             if bytes > PAGE_BYTES_MAX && !page.is_empty() {
                 return (page, true);
             }
             page.push(info);
         }
-        (page, false)
+        (page, names.len() > limit)
     }
 
     fn describe(&self, key: &[u8], entry: &KeyState, after: LeaseId) -> KeyInfo {
         let holds = entry.holds.iter_from(Bound::Excluded(&after));
-        let holders = holds.map(|(lease, hold)| self.holder(entry, *lease, hold));
+        let holds = holds.take(PAGE_LEN_MAX as usize);
+        let mut holders = Vec::with_capacity(entry.holds.len().min(PAGE_LEN_MAX as usize));
+        holders.extend(holds.map(|(lease, hold)| self.holder(entry, *lease, hold)));
         let delays = entry.delayed.iter().map(|(token, lost)| Delay {
             token: Token(*token),
             mode: lost.mode,
@@ -273,8 +289,8 @@ impl State {
                 label: self.label_of(waiter.lease),
             });
         KeyInfo {
-            key: String::from_utf8_lossy(key).into_owned(),
-            holders: holders.take(PAGE_LEN_MAX as usize).collect(),
+            key: text(key).into(),
+            holders,
             holders_total: entry.holds.len() as u32,
             waiters: waiters.collect(),
             waiters_total: entry.queue.len() as u32,

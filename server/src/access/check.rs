@@ -6,7 +6,7 @@ use leasehold_protocol::command::{Command, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::KEY_LEN_MAX;
 use leasehold_protocol::reply::ErrorReply;
-use leasehold_protocol::request::Request;
+use leasehold_protocol::request::{ListAheadRequest, Request};
 
 use super::grants::{Identity, Right};
 use super::quota::REFILL_MS;
@@ -43,7 +43,9 @@ fn need(request: &Request) -> Need<'_> {
         Request::Get(get) => Need::Key(Right::Read, &get.key),
         Request::Waiters(waiters) => Need::Key(Right::Read, &waiters.key),
         Request::Cause(cause) => Need::Key(Right::Read, &cause.key),
-        Request::List(list) => Need::Prefix(&list.prefix),
+        Request::List(list) | Request::ListAhead(ListAheadRequest { list, .. }) => {
+            Need::Prefix(&list.prefix)
+        }
         Request::Watch(watch) if watch.prefix => Need::Prefix(&watch.key),
         Request::Watch(watch) => Need::Key(Right::Read, &watch.key),
         Request::History(history) if history.prefix => Need::Prefix(&history.key),

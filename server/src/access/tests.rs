@@ -12,8 +12,8 @@ use leasehold_protocol::member::{MemberChange, MemberChangeRequest, MembersReque
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::request::{
     AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, CommandRequest, Freshness,
-    GetRequest, HoldsRequest, ListRequest, RenewItem, RenewRequest, Request, SessionsRequest,
-    StatusRequest, TransferRequest, WaitersRequest,
+    GetRequest, HoldsRequest, ListAheadRequest, ListRequest, RenewItem, RenewRequest, Request,
+    SessionsRequest, StatusRequest, TransferRequest, WaitersRequest,
 };
 use leasehold_protocol::watch::{UnwatchRequest, WatchFrom, WatchRequest};
 
@@ -101,6 +101,11 @@ fn list(prefix: &str) -> Request {
     })
 }
 
+fn list_ahead(prefix: &str) -> Request {
+    let Request::List(list) = list(prefix) else { unreachable!() };
+    Request::ListAhead(ListAheadRequest { list, skip: 1 })
+}
+
 fn watch(key: &str, prefix: bool) -> Request {
     let (shard, from) = (ShardId(0), WatchFrom::State);
     Request::Watch(WatchRequest { shard, prefix, key: key.into(), from })
@@ -148,6 +153,7 @@ fn demanding(key: &str) -> Vec<Request> {
         Request::Waiters(WaitersRequest { key: key.into(), timeout_ms }),
         Request::Cause(CauseRequest { key: key.into(), token, timeout_ms }),
         list(key),
+        list_ahead(key),
         watch(key, false),
         watch(key, true),
         Request::Sessions(SessionsRequest { shard, after: LeaseId(0), limit, timeout_ms }),
@@ -219,12 +225,12 @@ fn each_right_allows_its_requests_alone() {
     };
     assert_eq!(
         allowed("reader"),
-        [8, 9, 10, 12],
+        [8, 9, 10, 13],
         "get, waiters, cause, and watch of the key alone"
     );
-    assert_eq!(allowed("locker"), [0, 1, 2, 3, 4, 5, 8, 9, 10, 11, 12, 13]);
-    assert_eq!(allowed("forcer"), [6, 7, 8, 9, 10, 11, 12, 13]);
-    assert_eq!(allowed("admin"), [14, 15, 16, 17]);
+    assert_eq!(allowed("locker"), [0, 1, 2, 3, 4, 5, 8, 9, 10, 11, 12, 13, 14]);
+    assert_eq!(allowed("forcer"), [6, 7, 8, 9, 10, 11, 12, 13, 14]);
+    assert_eq!(allowed("admin"), [15, 16, 17, 18]);
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn figures_of(request: &Request) -> (Counter, Distribution) {
         }
         Request::Renew(_) => (Counter::RequestRenew, Distribution::TookRenew),
         Request::Get(_) => (Counter::RequestGet, Distribution::TookGet),
-        Request::List(_) => (Counter::RequestList, Distribution::TookList),
+        Request::List(_) | Request::ListAhead(_) => (Counter::RequestList, Distribution::TookList),
         _ => other,
     }
 }

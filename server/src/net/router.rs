@@ -447,6 +447,7 @@ impl<E: Env> Router<E> {
             Request::Renew(request) => Some(request.shard),
             Request::Get(request) => Some(shard_of(&request.key, self.shards_total)),
             Request::List(request) => Some(request.shard),
+            Request::ListAhead(request) => Some(request.list.shard),
             Request::Sessions(request) => Some(request.shard),
             Request::History(request) => Some(request.shard),
             Request::Holds(request) => Some(request.shard),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::request::{Freshness, Request};
+use leasehold_protocol::request::{Freshness, ListAheadRequest, Request};
 use openraft::AsyncRuntime;
 
 use super::Shard;
@@ -52,7 +52,9 @@ impl<E: Env> Shard<E> {
     pub(super) fn is_hopeless(&self, request: &Request) -> bool {
         let needs_majority = match request {
             Request::Get(get) => get.freshness != Freshness::Stale,
-            Request::List(list) => list.freshness != Freshness::Stale,
+            Request::List(list) | Request::ListAhead(ListAheadRequest { list, .. }) => {
+                list.freshness != Freshness::Stale
+            }
             // The later parts are stored on this node.
             Request::Backup(backup) => backup.ticket == 0,
             _ => true,

@@ -273,6 +273,7 @@ impl<E: Env> Shard<E> {
             Request::Renew(request) => self.renew(request, to, origin),
             Request::Get(_)
             | Request::List(_)
+            | Request::ListAhead(_)
             | Request::Sessions(_)
             | Request::History(_)
             | Request::Waiters(_)

@@ -14,7 +14,7 @@ use leasehold_protocol::ids::{LeaseId, NodeId};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
 use leasehold_protocol::reply::{KeyInfo, KeysReply, Reply, SessionsReply, WaitersReply};
 use leasehold_protocol::request::{
-    ClaimRequest, Freshness, HoldsRequest, Request, TransferRequest,
+    ClaimRequest, Freshness, HoldsRequest, ListAheadRequest, ListRequest, Request, TransferRequest,
 };
 use leasehold_protocol::shard::check_key;
 use openraft::AsyncRuntime;
@@ -50,7 +50,9 @@ impl<E: Env> Shard<E> {
     pub(super) fn read(self: &Rc<Self>, request: Request, to: ReplyTo, origin: Origin) {
         let (freshness, timeout_ms) = match &request {
             Request::Get(get) => (get.freshness, get.timeout_ms),
-            Request::List(list) => (list.freshness, list.timeout_ms),
+            Request::List(list) | Request::ListAhead(ListAheadRequest { list, .. }) => {
+                (list.freshness, list.timeout_ms)
+            }
             Request::Sessions(sessions) => (Freshness::Linearizable, sessions.timeout_ms),
             Request::History(history) => (Freshness::Linearizable, history.timeout_ms),
             Request::Waiters(waiters) => (Freshness::Linearizable, waiters.timeout_ms),
@@ -132,16 +134,8 @@ impl<E: Env> Shard<E> {
                     self.keys(vec![state.key_info_after(&get.key, get.holders_after)], false, stale)
                 }
             },
-            Request::List(list)
-                if !list.after.is_empty() && !list.after.starts_with(&list.prefix) =>
-            {
-                refusal(ErrorCode::PAGE_OF_OTHER_QUERY)
-            }
-            Request::List(list) => {
-                let limit = list.limit.clamp(1, PAGE_LEN_MAX);
-                let (keys, more) = state.list(&list.prefix, &list.after, limit as usize);
-                self.keys(keys, more, stale)
-            }
+            Request::List(list) => self.page(list, 0, stale),
+            Request::ListAhead(ahead) => self.page(&ahead.list, ahead.skip, stale),
             Request::Sessions(request) => {
                 let limit = request.limit.clamp(1, PAGE_LEN_MAX);
                 let (mut sessions, more) = state.sessions(request.after, limit as usize);
@@ -172,6 +166,15 @@ impl<E: Env> Shard<E> {
             Request::Members(_) => Reply::Members(self.members_reply()),
             _ => refusal(ErrorCode::UNKNOWN_KIND),
         }
+    }
+
+    fn page(&self, list: &ListRequest, skip: u32, stale: bool) -> Reply {
+        if !list.after.is_empty() && !list.after.starts_with(&list.prefix) {
+            return refusal(ErrorCode::PAGE_OF_OTHER_QUERY);
+        }
+        let (skip, limit) = (skip as usize, list.limit.clamp(1, PAGE_LEN_MAX) as usize);
+        let (keys, more) = self.state.borrow().list_later(&list.prefix, &list.after, skip, limit);
+        self.keys(keys, more, stale)
     }
 
     fn keys(&self, mut keys: Vec<KeyInfo>, more: bool, stale: bool) -> Reply {

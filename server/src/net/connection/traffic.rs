@@ -35,6 +35,7 @@ impl Traffic {
             }
             Request::Get(_)
             | Request::List(_)
+            | Request::ListAhead(_)
             | Request::Waiters(_)
             | Request::Claim(_)
             | Request::Cause(_)
