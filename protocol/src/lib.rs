@@ -23,6 +23,7 @@ pub mod conn;
 pub mod error;
 pub mod event;
 pub mod frame;
+pub mod group;
 pub mod health;
 pub mod history;
 pub mod ids;

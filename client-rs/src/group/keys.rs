@@ -10,13 +10,13 @@
 //! a worker is known by one lease.
 
 use leasehold_protocol::error::ErrorCode;
+pub(super) use leasehold_protocol::group::Role;
+use leasehold_protocol::group::{INFIX, SIZE, WORKER};
 use leasehold_protocol::ids::Token;
 use leasehold_protocol::shard::check_key;
 
 use crate::error::Error;
 
-const SIZE: &str = "size";
-const WORKER: &str = "worker-";
 const COUNT: &str = "partitions=";
 const FAILING: &str = "failing=";
 const SEEN: &str = "seen=";
@@ -48,14 +48,6 @@ pub(super) fn count_of(value: &[u8]) -> Option<usize> {
     str::from_utf8(value).ok()?.strip_prefix(COUNT)?.parse().ok()
 }
 
-/// What a key of a group stands for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Role {
-    Partition(u32),
-    Worker,
-    Size,
-}
-
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
@@ -71,7 +63,7 @@ impl Keys {
             let text = "the name of a group cannot have an empty tag, {}";
             return Err(Error::new(ErrorCode::BAD_COMBINATION, text));
         }
-        let keys = Self { prefix: format!("{name}/{{group}}/") };
+        let keys = Self { prefix: format!("{name}{INFIX}") };
         check_key(keys.worker(0).as_bytes()).map_err(|code| {
             Error::new(code, format!("the name of the group has {} bytes, at most 480", name.len()))
         })?;
@@ -101,15 +93,7 @@ impl Keys {
 
     /// Returns `None` for keys that the group does not use.
     pub(super) fn role(&self, key: &[u8]) -> Option<Role> {
-        let rest = str::from_utf8(key.strip_prefix(self.prefix.as_bytes())?).ok()?;
-        if rest == SIZE {
-            return Some(Role::Size);
-        }
-        if rest.strip_prefix(WORKER).is_some_and(|id| id.len() == 16) {
-            return Some(Role::Worker);
-        }
-        let is_plain = rest == "0" || !rest.starts_with(['0', '+']);
-        rest.parse().ok().filter(|_| is_plain).map(Role::Partition)
+        Role::of(str::from_utf8(key.strip_prefix(self.prefix.as_bytes())?).ok()?)
     }
 }
 

@@ -7,6 +7,9 @@
 //! A claim counts as done as soon as it is visible. Carrying out a part of a plan leaves the rest of
 //! it as it was, so workers need not see each other's claims in time. After a change of the members,
 //! two may claim one partition; then the later one gets it, and the other plans again.
+//!
+//! What a worker got last, it gives up first. So the partitions of a worker that has left go to the next
+//! one that joins, which in a rolling restart is its own next start.
 
 use std::collections::BTreeMap;
 
@@ -35,9 +38,17 @@ pub(super) fn moves(view: &View, workers: &[LeaseId]) -> Vec<(u32, LeaseId)> {
         line.heir().and_then(|heir| shares.get_mut(&heir)).unwrap_or(&mut spare).push(number);
     }
     let (least, larger) = (view.lines.len() / shares.len(), view.lines.len() % shares.len());
-    // The larger shares stay with those who have one, and otherwise go to the oldest.
+    let recency = |number: &u32| view.lines[*number as usize].recency();
+    for share in shares.values_mut() {
+        share.sort_by_key(recency);
+    }
+    // The larger shares stay with those who have had one longest, and otherwise go to the oldest. Workers of all
+    // releases must agree on the latter: if each left a partition to the other, nobody would claim it.
     let mut ranked = workers.to_vec();
-    ranked.sort_by_key(|worker| shares[worker].len() <= least);
+    ranked.sort_by_key(|worker| {
+        let larger_since = shares[worker].get(least).map(recency);
+        (larger_since.is_none(), larger_since)
+    });
     let mut wanted = Vec::new();
     for (rank, worker) in ranked.into_iter().enumerate() {
         let (share, due) = (&shares[&worker], least + usize::from(rank < larger));

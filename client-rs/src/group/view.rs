@@ -13,6 +13,8 @@ use super::keys::{Keys, Role, count_of, seen_of};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) holder: Option<LeaseId>,
+    /// The holder's token. A group has one shard, so a later grant has a higher one.
+    pub(super) token: Token,
     pub(super) waiters: Vec<LeaseId>,
 }
 
@@ -20,6 +22,11 @@ impl Line {
     /// Returns who will have the partition: everybody gives way to those who come later.
     pub(super) fn heir(&self) -> Option<LeaseId> {
         self.waiters.last().copied().or(self.holder)
+    }
+
+    /// Returns a number that is higher the later the heir has got the partition. A claim comes after all holds.
+    pub(super) fn recency(&self) -> u64 {
+        if self.waiters.is_empty() { self.token.0 } else { u64::MAX }
     }
 
     pub(super) fn has(&self, lease: LeaseId) -> bool {
@@ -104,6 +111,7 @@ impl View {
                 self.delays.extend(info.delays.first().map(|delay| delay.token));
                 let Some(line) = self.lines.get_mut(number as usize) else { return };
                 line.holder = holder.map(|holder| holder.lease);
+                line.token = holder.map(|holder| holder.token).unwrap_or_default();
                 line.waiters = info.waiters.iter().map(|waiter| waiter.lease).collect();
             }
             Some(Role::Size) => {
@@ -147,9 +155,11 @@ impl View {
                 match event {
                     EventKind::Queued { lease, .. } => line.waiters.push(*lease),
                     EventKind::WaitEnded { lease, .. } => line.waiters.retain(|it| it != lease),
-                    EventKind::Granted { lease, .. } => line.holder = Some(*lease),
+                    EventKind::Granted { lease, token, .. } => {
+                        (line.holder, line.token) = (Some(*lease), *token);
+                    }
                     EventKind::Ended { lease, .. } if line.holder == Some(*lease) => {
-                        line.holder = None;
+                        (line.holder, line.token) = (None, Token::default());
                     }
                     _ => {}
                 }

@@ -121,7 +121,8 @@ impl Snapshot {
             Order::Oldest => rows.sort_by_key(|row| row.since_ms.unwrap_or(u64::MAX)),
             Order::Name => {}
         }
-        let groups = rows.iter().filter_map(|row| row.key.rsplit_once("/{group}/"));
+        let groups =
+            rows.iter().filter_map(|row| row.key.rsplit_once(leasehold_protocol::group::INFIX));
         let groups: BTreeSet<&str> = groups.map(|(name, _)| name).collect();
         let pages = rows.len().div_ceil(ROWS_MAX).max(1);
         let page = search.page.min(pages - 1);

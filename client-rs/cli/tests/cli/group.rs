@@ -31,11 +31,13 @@ fn commands_follow_their_partitions() {
     let mut first = worker(&real, "a", "2", "10m");
     let before = [real.pids("a-0"), real.pids("a-1")];
     let _second = worker(&real, "b", "2", "15s");
-    real.pids("b-1");
-    assert_gone(&before[1]);
-    assert!(real.0.path().join("a-1.done").exists() && is_running(before[0][0]));
+    let has = |file: String| real.0.path().join(file).exists();
+    eventually("one moves", || (0..2).any(|number| has(format!("b-{number}"))));
+    let (moved, kept) = if has("b-0".into()) { (0, 1) } else { (1, 0) };
+    assert_gone(&before[moved]);
+    assert!(has(format!("a-{moved}.done")) && is_running(before[kept][0]));
     let shown = real.json(&["group", "show", "g"]);
-    assert_eq!(shown["workers"][1]["partitions"], serde_json::json!([1]), "{shown}");
+    assert_eq!(shown["workers"][1]["partitions"], serde_json::json!([moved]), "{shown}");
     assert_eq!(text(&real.run(&["group", "show", "g"]).stdout).lines().count(), 3);
 
     let other = real.run(&["group", "run", "g", "--partitions", "3", "--", "true"]);
@@ -45,9 +47,9 @@ fn commands_follow_their_partitions() {
     );
     first.signal(Signal::TERM).expect("it runs");
     assert!(first.wait(PATIENCE).expect("it ends").success());
-    real.pids("b-0");
-    assert_gone(&before[0]);
-    assert!(real.0.path().join("a-0.done").exists());
+    real.pids(&format!("b-{kept}"));
+    assert_gone(&before[kept]);
+    assert!(has(format!("a-{kept}.done")));
 }
 
 #[test]

@@ -83,6 +83,30 @@ fn a_join_or_leave_moves_only_what_it_must() {
 }
 
 #[test]
+fn a_restarted_worker_gets_its_partitions_back() {
+    for seed in seeds(0..12) {
+        let mut world = World::new(seed);
+        let workers = [2, 3, 5][seed as usize % 3];
+        world.count = [30, 32][seed as usize % 2];
+        let share = |process: &Process| process.working().collect::<Vec<_>>();
+        (0..workers).for_each(|_| world.join());
+        world.settle();
+        for _ in 0..workers {
+            let index = world.rng.random_range(..workers);
+            let before = share(&world.processes[index]);
+            let fault = if world.rng.random() { Fault::Crash } else { Fault::Leave };
+            world.inject_at(fault, index);
+            world.settle();
+            world.join();
+            world.settle();
+            let after = share(world.processes.last().unwrap());
+            assert_eq!(after.len(), world.count as usize / workers, "seed {seed}");
+            assert!(after.iter().all(|number| before.contains(number)), "seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn a_worker_in_a_crash_loop_costs_at_most_one_share() {
     for seed in seeds(0..12) {
         let mut world = World::new(seed);
@@ -152,12 +176,20 @@ fn carrying_out_a_move_leaves_the_other_moves_as_they_were() {
         let workers = rng.random_range(1..12);
         view.workers.extend((0..workers).map(|lease| (Token(rng.random()), LeaseId(lease))));
         // Some holders are no members.
-        view.lines.iter_mut().for_each(|line| line.holder = Some(LeaseId(rng.random_range(0..14))));
+        for line in &mut view.lines {
+            line.holder = Some(LeaseId(rng.random_range(0..14)));
+            line.token = Token(rng.random_range(1..1_000));
+        }
         let counted: Vec<_> = view.workers.values().copied().collect();
         let mut planned = moves(&view, &counted);
         while !planned.is_empty() {
             let (number, heir) = planned.remove(rng.random_range(..planned.len()));
-            view.lines[number as usize].waiters.push(heir);
+            let line = &mut view.lines[number as usize];
+            if rng.random() {
+                line.waiters.push(heir);
+            } else {
+                (line.holder, line.token) = (Some(heir), Token(2_000 - planned.len() as u64));
+            }
             assert_eq!(moves(&view, &counted), planned, "seed {seed}");
         }
     }
