@@ -51,7 +51,8 @@ impl Client {
     /// Reads the holds of a key or a prefix that have ended. Await the result.
     pub fn history(&self, target: WatchTarget) -> ReadHistory {
         let (client, target) = (self.clone(), target.0);
-        ReadHistory { client, target, within_ms: u64::MAX, losses_only: false, limit: LIMIT }
+        let (within_ms, until_ms) = (u64::MAX, None);
+        ReadHistory { client, target, within_ms, until_ms, losses_only: false, limit: LIMIT }
     }
 
     /// Returns the position of some time ago, for a watch of `target`. The watch may begin up to a
@@ -74,6 +75,7 @@ pub struct ReadHistory {
     client: Client,
     target: Target,
     within_ms: u64,
+    until_ms: Option<u64>,
     losses_only: bool,
     limit: usize,
 }
@@ -82,6 +84,12 @@ impl ReadHistory {
     /// Reads only holds that ended at most this long ago.
     pub fn since(mut self, ago: Duration) -> Self {
         self.within_ms = ago.as_millis().try_into().unwrap_or(u64::MAX);
+        self
+    }
+
+    /// Reads only holds that were granted by this time of the cluster, in Unix milliseconds.
+    pub const fn until_ms(mut self, unix_ms: u64) -> Self {
+        self.until_ms = Some(unix_ms);
         self
     }
 
@@ -112,8 +120,13 @@ impl ReadHistory {
         for shard in self.shards()? {
             let (mut before, mut remaining) = (None, self.limit);
             loop {
-                let page = self.page(shard, before, remaining).await?;
-                remaining = remaining.saturating_sub(page.holds.len().max(1));
+                // Nodes know no upper bound, so the later holds are read and left out.
+                let len = if self.until_ms.is_some() { usize::MAX } else { remaining };
+                let mut page = self.page(shard, before, len).await?;
+                // An empty page counts too, so that the loop ends whatever a node answers.
+                let empty = usize::from(page.holds.is_empty());
+                page.holds.retain(|hold| self.until_ms.is_none_or(|until| hold.since_ms <= until));
+                remaining = remaining.saturating_sub(page.holds.len() + empty);
                 before = page.next;
                 all.now_ms = all.now_ms.max(page.now_ms);
                 all.complete_since_ms = all.complete_since_ms.max(page.complete_since_ms);

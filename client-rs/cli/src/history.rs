@@ -1,4 +1,4 @@
-//! `history [KEY] [--prefix] [--since TIME]`: who held a key, when, and how each hold ended.
+//! `history [KEY] [--prefix] [--since TIME] [--until TIME]`: who held a key, when, and how each hold ended.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use super::json::{put_bytes, put_mode, reason};
 use super::listing::Scope;
 use super::options::Options;
 use super::output::Table;
-use super::times::{ago, brief, utc};
+use super::times::{ago, brief, moment_ms, utc};
 use super::{hint, say};
 
 #[derive(clap::Args, Debug)]
@@ -30,6 +30,9 @@ pub(super) struct Args {
     /// Leave out holds that ended before this time, such as `10m` or `2026-01-31T10:15:00Z`
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub(super) since: Option<Duration>,
+    /// Leave out holds that were granted after this time
+    #[arg(long, value_name = "TIME", value_parser = moment_ms)]
+    pub(super) until: Option<u64>,
     /// Show only holds that expired, were abandoned, or were forced to end
     #[arg(long)]
     pub(super) losses: bool,
@@ -80,6 +83,10 @@ pub(super) async fn ask(client: &Client, args: &Args) -> Result<Timeline, Error>
     };
     for target in targets {
         let read = client.history(target).since(args.since.unwrap_or(Duration::MAX)).limit(limit);
+        let read = match args.until {
+            Some(until_ms) => read.until_ms(until_ms),
+            None => read,
+        };
         let part = if args.losses { read.losses() } else { read }.await?;
         past.now_ms = part.now_ms;
         past.complete_since_ms = past.complete_since_ms.max(part.complete_since_ms);
@@ -99,6 +106,7 @@ pub(super) async fn ask(client: &Client, args: &Args) -> Result<Timeline, Error>
         present.extend(info.holders.into_iter().map(|holder| (info.key.clone(), holder)));
     }
     present.retain(|(key, holder)| seen.insert((key.clone(), holder.token)));
+    present.retain(|(_, holder)| args.until.is_none_or(|until_ms| holder.since_ms <= until_ms));
     present.sort_by_key(|(_, holder)| holder.since_ms);
     more_present |= present.len() > limit;
     present.truncate(limit);

@@ -23,12 +23,21 @@ pub(super) fn ago(text: &str) -> Result<Duration, String> {
     if !text.contains(':') {
         return leasehold_input::duration::parse(text);
     }
+    let now_ms = wall_ms().map_err(|error| error.to_string())?;
+    let ago_ms = now_ms.checked_sub(moment_ms(text)?);
+    ago_ms.map(Duration::from_millis).ok_or_else(|| "this time is in the future".to_owned())
+}
+
+/// Parses what `ago` does, and moments in the future. Returns Unix milliseconds.
+pub(super) fn moment_ms(text: &str) -> Result<u64, String> {
+    if !text.contains(':') {
+        let ago_ms = ago(text)?.as_millis().try_into().unwrap_or(u64::MAX);
+        return Ok(wall_ms().map_err(|error| error.to_string())?.saturating_sub(ago_ms));
+    }
     // What `utc` prints is accepted too.
     let moment = DateTime::parse_from_rfc3339(&text.replace(" UTC", "Z"))
         .map_err(|_| "write a time as in 10m or 2026-01-31T10:15:00Z")?;
-    let now_ms = wall_ms().map_err(|error| error.to_string())?;
-    let ago_ms = now_ms.checked_sub(moment.timestamp_millis().max(0) as u64);
-    ago_ms.map(Duration::from_millis).ok_or_else(|| "this time is in the future".to_owned())
+    Ok(moment.timestamp_millis().max(0) as u64)
 }
 
 /// A duration in its two largest units, as in `3m 12s`.

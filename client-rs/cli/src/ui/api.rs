@@ -92,8 +92,14 @@ impl Api {
 
     async fn losses(&self) -> Result<Value, Error> {
         let key = self.prefix.clone();
-        let args =
-            history::Args { key, prefix: true, since: None, losses: true, limit: LOSSES_MAX };
+        let args = history::Args {
+            key,
+            prefix: true,
+            since: None,
+            until: None,
+            losses: true,
+            limit: LOSSES_MAX,
+        };
         Ok(history::object(&history::ask(&self.client, &args).await?))
     }
 

@@ -229,3 +229,22 @@ fn slow_a_tenant_sees_only_the_past_of_its_keys() {
     assert_eq!(real.run(&["history", "--losses", "bb"]).status.code(), Some(123));
     assert_eq!(real.run(&["history", "--losses", "b", "--prefix"]).status.code(), Some(123));
 }
+
+#[test]
+fn until_finds_a_hold_behind_many_later_ones() {
+    let real = Real::start();
+    said(&real, &["lock", "job", "--label", "early", "--", "sleep", "0.01"]);
+    let granted_ms = real.json(&["history", "job"])["holds"][0]["since_ms"].as_i64().unwrap();
+    let mut later = real.pipe(&["pipe", "--ttl", "10m"]);
+    for op in ["acquire", "release"].into_iter().cycle().take(601) {
+        later.done(json!({ "op": op, "key": "job" }));
+    }
+    let labels = |until_ms| {
+        let until = chrono::DateTime::from_timestamp_millis(until_ms).unwrap().to_rfc3339();
+        column(&real.json(&["history", "job", "--limit", "2", "--until", &until]), "label")
+    };
+    assert_eq!(labels(granted_ms), ["early"]);
+    assert!(labels(granted_ms - 1).is_empty());
+    assert_eq!(labels(granted_ms + 3_600_000).len(), 3, "two past holds, and the present one");
+    assert!(column(&real.json(&["history", "job", "--until", "1h"]), "label").is_empty());
+}
