@@ -194,3 +194,56 @@ groups:
           severity: warning
         annotations:
           summary: "the disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
+
+  # For the keys of `audit-prefixes`: see docs/operate/elections.md. Only nodes that are up to date show them.
+  - name: leasehold-elections
+    rules:
+      # A restarted node may not know a key that everybody has left, so Prometheus remembers it for a day.
+      - alert: LeaseholdNoLeader
+        expr: |
+          max by (job, key) (max_over_time(leasehold_key_holders[1d]))
+            unless max by (job, key) (leasehold_key_holders) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "nobody holds {{ $labels.key }} in {{ $labels.job }}"
+
+      # A standby has time to restart.
+      - alert: LeaseholdNoStandby
+        expr: |
+          max by (job, key) (leasehold_key_waiters) == 0
+            and max by (job, key) (leasehold_key_holders) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "nobody waits to take {{ $labels.key }} over in {{ $labels.job }}"
+
+      # A deployment of three candidates and a switch-over make four changes.
+      - alert: LeaseholdUnstableLeader
+        expr: max by (job, key) (increase(leasehold_key_grants_total[10m])) > 5.5
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.key }} in {{ $labels.job }} had about {{ printf "%.0f" $value }} holders in 10 minutes'
+
+      - alert: LeaseholdIdlePartition
+        expr: |
+          max by (job, group) (max_over_time(leasehold_group_idle_partitions[1d]))
+            unless min by (job, group) (leasehold_group_idle_partitions) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the group {{ $labels.group }} in {{ $labels.job }} has partitions without a worker"
+
+      - alert: LeaseholdUnwatchedKeys
+        expr: |
+          max by (job, prefix) (leasehold_audited_keys) == 0
+            or max by (job, prefix) (leasehold_audited_keys) >= 1000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the audited prefix {{ $labels.prefix }} in {{ $labels.job }} has {{ if eq $value 0.0 }}no keys{{ else }}too many keys to watch them all{{ end }}"

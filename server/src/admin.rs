@@ -7,6 +7,7 @@ mod diagnosis;
 mod health;
 mod histogram;
 mod http;
+mod keys;
 mod metrics;
 mod peer_links;
 mod process;
@@ -17,6 +18,7 @@ mod tenants;
 pub use self::diagnosis::{Diagnosis, Published, SYNC_HANGS_MS, VitalCells, Vitals};
 pub use self::health::{Health, Notes, Phase, ShardReport};
 pub use self::http::start;
+pub use self::keys::{GroupRow, KeyCells, KeyRow, PrefixRows};
 pub use self::metrics::{
     ByTenant, CoreHandle, CoreMetrics, Counter, Distribution, Gauge, Metrics, Spec,
 };

@@ -36,6 +36,7 @@ pub use self::reread::Reread;
 pub use self::source::Settings;
 pub(crate) use self::source::check_type;
 use crate::access::Access;
+use crate::prefixes::Prefixes;
 use crate::rt::runtime::Io;
 use crate::trace::LogFormat;
 
@@ -94,6 +95,8 @@ pub struct Cluster {
     pub backup_every_s: u64,
     /// Number of periodic backups that are kept.
     pub backup_keep: usize,
+    /// The keys that have a record and metrics.
+    pub audit_prefixes: Prefixes,
 }
 
 impl Cluster {
@@ -405,6 +408,7 @@ impl Config {
                 backup_to: None,
                 backup_every_s: 0,
                 backup_keep: 0,
+                audit_prefixes: Prefixes::default(),
             },
             process: Process {
                 node_id: NodeId(0),

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admin;
 pub mod allocations;
+pub mod audited;
 pub mod cli;
 pub mod config;
 pub mod disk;
@@ -17,6 +18,7 @@ pub mod member;
 pub mod net;
 pub mod node;
 pub mod policy;
+pub mod prefixes;
 pub mod quorum;
 pub mod raft;
 pub mod reload;

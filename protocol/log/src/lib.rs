@@ -28,14 +28,18 @@ pub static STDERR: LazyLock<Log> = LazyLock::new(|| Log::new(io::stderr()));
 /// Standard output, for status lines. Results must wait for their reader instead.
 pub static STDOUT: LazyLock<Log> = LazyLock::new(|| Log::new(io::stdout()));
 
+/// Standard error again, for lines that other messages must not displace. See `Log::offer`.
+pub static RECORD: LazyLock<Log> = LazyLock::new(|| Log::new(io::stderr()));
+
 /// Queues a line for standard error.
 pub fn line(text: impl Display) {
     STDERR.send(format!("{text}\n"));
 }
 
-/// Waits for the queued messages, at most a second for each standard stream. Call it before the
+/// Waits for the queued messages, at most a second for each queue. Call it before the
 /// process ends by a signal.
 pub fn flush() {
+    RECORD.wait(FLUSH_MAX);
     STDERR.wait(FLUSH_MAX);
     STDOUT.wait(FLUSH_MAX);
 }
@@ -83,11 +87,7 @@ impl Log {
 
     /// Queues a message as it is.
     pub fn send(&'static self, message: String) {
-        let mut state = self.state();
-        if !state.has_thread {
-            state.has_thread =
-                thread::Builder::new().name("log".into()).spawn(|| self.run()).is_ok();
-        }
+        let mut state = self.started();
         if !state.has_thread {
             // The message may well be about the limit of processes.
             if self.has_room() {
@@ -100,6 +100,35 @@ impl Log {
             state.queue.pop_front();
             state.dropped += 1;
         }
+        self.push(&mut state, message);
+    }
+
+    /// Queues a message unless `len_max` are waiting, and returns whether it did. So the caller knows what is missing.
+    #[must_use]
+    pub fn offer(&'static self, message: String, len_max: usize) -> bool {
+        let mut state = self.started();
+        let has_room = state.has_thread && state.queue.len() < len_max;
+        if has_room {
+            self.push(&mut state, message);
+        }
+        has_room
+    }
+
+    /// Whether a message is queued or being written.
+    pub fn is_busy(&self) -> bool {
+        self.state().is_busy
+    }
+
+    fn started(&'static self) -> MutexGuard<'static, State> {
+        let mut state = self.state();
+        if !state.has_thread {
+            state.has_thread =
+                thread::Builder::new().name("log".into()).spawn(|| self.run()).is_ok();
+        }
+        state
+    }
+
+    fn push(&self, state: &mut State, message: String) {
         state.queue.push_back(message);
         state.is_busy = true;
         self.queued.notify_one();

@@ -66,4 +66,4 @@ pub use policy::Policy;
 pub use remaining::RemainingTimes;
 pub use retry::Growth;
 pub use state::State;
-pub use view::{LeaseView, PAGE_BYTES_MAX, Remembered};
+pub use view::{KeyCounts, LeaseView, PAGE_BYTES_MAX, Remembered};

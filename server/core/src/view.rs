@@ -27,6 +27,17 @@ use crate::table::{Claim, Hold, KeyState, Lease};
 /// always has at least one key.
 pub const PAGE_BYTES_MAX: usize = 48 * 1024;
 
+/// See `State::counts`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyCounts {
+    /// Its holds.
+    pub holders: u32,
+    /// Its queued acquires.
+    pub waiters: u32,
+    /// Its permits; 0 for a lock, and for a vacant key.
+    pub limit: u32,
+}
+
 /// A live lease.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseView<'a> {
@@ -220,6 +231,22 @@ impl State {
                 last_end: self.last_end(key),
             },
         }
+    }
+
+    /// Returns how many hold a key and how many wait for it, and its permits if it is a semaphore.
+    pub fn counts(&self, key: &[u8]) -> KeyCounts {
+        self.keys.get(KeyRef::new(key)).map_or_else(KeyCounts::default, |entry| KeyCounts {
+            holders: entry.holds.len() as u32,
+            waiters: entry.queue.len() as u32,
+            limit: entry.limit,
+        })
+    }
+
+    /// Returns the label of the first waiter, if the key is still held under this token.
+    pub fn next_after(&self, key: &[u8], token: Token) -> Option<String> {
+        let entry = self.keys.get(KeyRef::new(key))?;
+        entry.hold_of_token(token)?;
+        entry.queue.first().map(|(_, waiter)| self.label_of(waiter.lease))
     }
 
     /// Returns the first waiters of a key. Each has its whole TTL as its remaining time.

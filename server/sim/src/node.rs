@@ -25,6 +25,7 @@ use leasehold_server::node::{
     Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
 };
 use leasehold_server::policy::Enforcer;
+use leasehold_server::prefixes::Prefixes;
 use leasehold_server::raft::{ApplySink, Group};
 use leasehold_server::shard::Shard;
 use leasehold_server::wal::Wal;
@@ -294,6 +295,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         profile: Profile { zone: String::new(), leader_priority, auto_transfer: true },
         snapshot_entries: params.snapshot_entries,
         log_keep: 2 * params.snapshot_entries,
+        audit_prefixes: Prefixes::default(),
         limits: limits(params),
         enforcer: Enforcer::new(access.clone()),
         access,

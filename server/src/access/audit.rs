@@ -1,6 +1,6 @@
 //! The audit trail beside the log: one JSON object per line, whatever `log-format` says, with the
 //! target `audit`. It begins with the permissions file: without one there is nobody to name. Grants
-//! are not in it, because the label of each lease has its owner's identity.
+//! are in it only for the keys of `audit-prefixes`, and `audited` writes those.
 //!
 //! Never writes a token, a secret, or more than 32 bits of a token's hash. Whoever connects or is
 //! refused again and again cannot fill the disk, or hide what others do: a few of its lines are written,
@@ -10,17 +10,26 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use leasehold_protocol::ids::LeaseId;
+
 use super::{Credential, Principal, Remote};
 
 /// Lines of one event that an identity can cause between two calls of `next_period`. All clients that
 /// have shown none share theirs.
 const LINES_MAX: u32 = 10;
+/// The same for switch-overs. An operator may move all elections of a site at once.
+const SWITCH_OVERS_MAX: u32 = 500;
 
 /// The events that a client can cause without limit.
-const LIMITED: [&str; 3] = [CONNECTED, TURNED_AWAY, REFUSED];
+const LIMITED: [&str; 4] = [CONNECTED, TURNED_AWAY, REFUSED, SWITCH_OVER];
 const CONNECTED: &str = "connected";
 const TURNED_AWAY: &str = "turned_away";
 const REFUSED: &str = "refused";
+const SWITCH_OVER: &str = "switch_over";
+
+fn lines_max(event: &str) -> u32 {
+    if event == SWITCH_OVER { SWITCH_OVERS_MAX } else { LINES_MAX }
+}
 
 /// Since the last call of `next_period`; of the process, as the log is.
 static EVENTS: Mutex<Events> = Mutex::new(Events(BTreeMap::new()));
@@ -35,13 +44,14 @@ impl Events {
         let counts = self.0.entry(identity.into()).or_default();
         let same = LIMITED.iter().position(|limited| *limited == event).expect("it is limited");
         counts[same] += 1;
-        counts[same] <= LINES_MAX
+        counts[same] <= lines_max(event)
     }
 
     /// Returns the events that were not written: identity, event and number.
     fn left_out(&self) -> impl Iterator<Item = (&str, &'static str, u32)> {
         self.0.iter().flat_map(|(identity, counts)| {
-            let left_out = LIMITED.into_iter().zip(counts.map(|n| n.saturating_sub(LINES_MAX)));
+            let events = LIMITED.into_iter().zip(*counts);
+            let left_out = events.map(|(event, n)| (event, n.saturating_sub(lines_max(event))));
             left_out.filter(|(_, n)| *n > 0).map(|(event, n)| (&**identity, event, n))
         })
     }
@@ -98,6 +108,15 @@ pub(super) fn refused(identity: &str, remote: &Remote, missing: &str) {
 pub(super) fn forced(identity: &str, remote: &Remote, key: &[u8]) {
     let (address, key) = (remote.address, String::from_utf8_lossy(key));
     tracing::warn!(target: "audit", event = "forced", identity, %address, key = &*key);
+}
+
+/// A request to pass a key on to a chosen waiter was accepted.
+pub(super) fn switch_over(identity: &str, remote: &Remote, key: &[u8], why: &[u8], to: LeaseId) {
+    if events().count(SWITCH_OVER, identity) {
+        let [key, why] = [key, why].map(String::from_utf8_lossy);
+        let (address, key, why, to_lease) = (remote.address, &*key, &*why, to.0);
+        tracing::warn!(target: "audit", event = SWITCH_OVER, identity, %address, key, why, to_lease);
+    }
 }
 
 /// An administrator's request was accepted.

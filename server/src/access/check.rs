@@ -4,6 +4,7 @@
 use leasehold_protocol::access::{AccessAction, AccessRequest, Author};
 use leasehold_protocol::command::{Command, Want};
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::Token;
 use leasehold_protocol::limits::KEY_LEN_MAX;
 use leasehold_protocol::reply::ErrorReply;
 use leasehold_protocol::request::{ListAheadRequest, Request};
@@ -190,6 +191,13 @@ impl Principal {
                 }
             }
             _ => {}
+        }
+        // With the token 0, a client only asks whether the successor is alive.
+        if let Request::Command(request) = &*request
+            && let Command::SwitchOver { key, token: Token(1..), why, successor, .. } =
+                &request.command
+        {
+            audit::switch_over(name, remote, cut(key), cut(why), *successor);
         }
         label::sign(name, request);
         if let Request::Load(load) = request

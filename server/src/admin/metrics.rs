@@ -11,6 +11,7 @@ use hdrhistogram::Histogram as Hdr;
 
 use super::health::Health;
 use super::histogram::{Counts, Recorder};
+use super::keys::KeyCells;
 use super::peer_links::PeerLinks;
 
 /// A metric's entry in the table.
@@ -294,6 +295,7 @@ table! {
 pub struct Metrics {
     cores: Box<[CoreMetrics]>,
     health: Health,
+    pub(super) keys: KeyCells,
 }
 
 impl Metrics {
@@ -302,7 +304,7 @@ impl Metrics {
         assert!(cores > 0, "a node has a core");
         let health = Health::new(cores, shards);
         let cores = (0..cores).map(|_| CoreMetrics::new()).collect();
-        Arc::new(Self { cores, health })
+        Arc::new(Self { cores, health, keys: KeyCells::new(shards) })
     }
 
     /// Returns the cells of one core, which that core keeps.
@@ -424,5 +426,10 @@ impl CoreHandle {
     /// The node's and its shards' health.
     pub fn health(&self) -> &Health {
         &self.metrics.health
+    }
+
+    /// The values of the audited keys.
+    pub fn keys(&self) -> &KeyCells {
+        &self.metrics.keys
     }
 }

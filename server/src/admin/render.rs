@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::health::SHARD_FAMILIES;
 use super::histogram::Counts;
+use super::keys::KEY_FAMILIES;
 use super::metrics::{ByTenant, Counter, Distribution, Gauge, Metrics, Spec};
 use super::process::PROCESS_FAMILIES;
 use super::{diagnosis, peer_links, tenants};
@@ -82,10 +83,14 @@ pub(super) fn page(metrics: &Metrics, recent: &Recent, data_dir: &Path) -> Strin
         }
     }
     for (index, Spec { name, help, .. }) in ByTenant::TABLE.iter().enumerate() {
-        header(&mut page, name, help, tenants::kind(name));
+        header(&mut page, name, help, kind(name));
         for (tenant, value) in tenants::values(index) {
             let _ = writeln!(page, "{name}{{tenant=\"{tenant}\"}} {value}");
         }
+    }
+    for family in KEY_FAMILIES {
+        header(&mut page, family.name, family.help, kind(family.name));
+        metrics.keys.render(&mut page, family);
     }
     distributions(&mut page, metrics, recent);
     page
@@ -138,7 +143,11 @@ pub fn catalogue() -> String {
         let _ = writeln!(rows, "| `{}` | gauge | | {} |", family.name, family.help);
     }
     for Spec { name, help, .. } in ByTenant::TABLE {
-        let _ = writeln!(rows, "| `{name}` | {} | tenant | {help} |", tenants::kind(name));
+        let _ = writeln!(rows, "| `{name}` | {} | tenant | {help} |", kind(name));
+    }
+    for family in KEY_FAMILIES {
+        let (name, label, help) = (family.name, family.label(), family.help);
+        let _ = writeln!(rows, "| `{name}` | {} | prefix, {label} | {help} |", kind(name));
     }
     for family in Distribution::TABLE.chunk_by(|one, other| one.name == other.name) {
         let Spec { name, label, help, .. } = family[0];
@@ -205,6 +214,11 @@ fn quantiles(page: &mut String, spec: &Spec, counts: &Counts, oldest: Option<&Co
         };
         let _ = writeln!(page, "{name}_recent{{{labels}quantile=\"{quantile}\"}} {value}");
     }
+}
+
+/// Returns the Prometheus type of the counter or gauge with this name.
+fn kind(name: &str) -> &'static str {
+    if name.ends_with("_total") { "counter" } else { "gauge" }
 }
 
 fn header(page: &mut String, name: &str, help: &str, kind: &str) {

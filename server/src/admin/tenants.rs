@@ -44,8 +44,3 @@ pub(super) fn values(index: usize) -> impl Iterator<Item = (&'static str, i64)> 
     let tenants = TENANTS.iter().filter_map(OnceLock::get);
     tenants.map(move |cells| (&*cells.name, cells.values[index].load(Ordering::Relaxed)))
 }
-
-/// Returns the Prometheus type of the metric with this name.
-pub(super) fn kind(name: &str) -> &'static str {
-    if name.ends_with("_total") { "counter" } else { "gauge" }
-}

@@ -11,6 +11,7 @@ use leasehold_protocol::limits::{SHARDS_MAX, TTL_MS_MAX};
 
 use super::address::{parse_listen, parse_peers};
 use super::{Config, log_level};
+use crate::prefixes::Prefixes;
 use crate::rt::runtime::Io;
 use crate::tls::Mode;
 use crate::trace::LogFormat;
@@ -242,6 +243,19 @@ pub const KEYS: &[Key] = &[
             access token or a certificate. Use the same file on every node. Once the cluster has a \
             [policy](../operate/access.md#the-access-policy), the key must stay, but the file's contents are ignored.",
         put: put!(cluster.permissions = |text| path(text).map(Some)),
+    },
+    Key {
+        name: "audit-prefixes",
+        scope: Scope::Cluster,
+        kind: Kind::List,
+        placeholder: "PREFIX,…",
+        fallback: Fallback::Unset("no key has a record or metrics"),
+        unit: "",
+        range: "up to 64 beginnings of keys, without commas, of which none covers another",
+        summary: "Keys whose changes are written to the audit trail and shown in metrics",
+        details: "See [Record and watch elections](../operate/elections.md). Whoever can reach \
+            `admin-listen` sees the names of these keys. A prefix may end with `*`.",
+        put: put!(cluster.audit_prefixes = Prefixes::parse),
     },
     Key {
         name: "heartbeat-ms",

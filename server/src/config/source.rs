@@ -149,6 +149,13 @@ fn as_text(value: &Value, key: &Key) -> Result<String, String> {
         (Kind::Number, Value::Integer(number)) => Ok(number.to_string()),
         (Kind::Switch, Value::Boolean(switch)) => Ok(switch.to_string()),
         (Kind::Text | Kind::List, Value::String(text)) => Ok(text.clone()),
+        // Its halves would choose keys that nobody has named.
+        (Kind::List, Value::Array(items))
+            if key.name == "audit-prefixes"
+                && items.iter().filter_map(Value::as_str).any(|item| item.contains(',')) =>
+        {
+            Err("an item has a comma; end the prefix before it".to_owned())
+        }
         (Kind::List, Value::Array(items)) => join(items),
         (kind, _) => {
             let hint = match kind {

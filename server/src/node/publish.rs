@@ -102,6 +102,7 @@ fn publish_shards<E: Env>(
             is_stuck: shard.group().is_stuck(),
         };
         metrics.health().report(shard.id().0, &report);
+        shard.publish_audited(leader.is_some() && report.has_caught_up);
         let elected = leader.map(|leader| (leader, raft.term));
         if elected.is_some() && elected != former.leader {
             if former.leader.is_some() {

@@ -37,6 +37,7 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
         Mode::Optional => "optional",
         Mode::On => "on",
     };
+    let audited = Some(cluster.audit_prefixes.all()).filter(|prefixes| !prefixes.is_empty());
     let secret_ms = cluster.secret_file.as_deref().map_or(0, modified_ms);
     vec![
         Setting { digest: seal(secret, 0), ..dated("secret-file", secret_ms) },
@@ -49,6 +50,7 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
         plain("auto-transfer", &cluster.auto_transfer),
         plain("rejoin", &cluster.rejoin),
         hidden("keep-dir", config.process.keep_dir.as_ref().map(|_| 1)),
+        hidden("audit-prefixes", audited.map(|prefixes| digest(format!("{prefixes:?}")))),
         plain("ttl-max-s", &cluster.ttl_max_s),
         hidden("backup-to", cluster.backup_to.as_ref().map(|place| digest(place.to_string()))),
         plain("backup-every-s", &cluster.backup_every_s),

@@ -14,6 +14,7 @@ use crate::health::Profile;
 use crate::identity::Settings;
 use crate::net::ConnectionLimits;
 use crate::policy::Enforcer;
+use crate::prefixes::Prefixes;
 use crate::raft::{GroupSpec, Timings};
 use crate::wal::WalConfig;
 use crate::watch::Sizes;
@@ -57,6 +58,8 @@ pub struct Setup {
     pub snapshot_entries: u64,
     /// Number of entries that are kept although a snapshot covers them.
     pub log_keep: u64,
+    /// The keys that have a record and metrics.
+    pub audit_prefixes: Prefixes,
     /// The limits.
     pub limits: Limits,
     /// Who clients are, and what they may do.

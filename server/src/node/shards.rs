@@ -12,7 +12,8 @@ use rand::Rng as _;
 use super::Rt;
 use super::host::Host;
 use super::setup::Setup;
-use crate::env::Env;
+use crate::audited::Audited;
+use crate::env::{Clock as _, Env};
 use crate::error::NodeError;
 use crate::lease::CoreWheel;
 use crate::raft::{ApplySink, Group, Peers};
@@ -59,7 +60,16 @@ pub(super) async fn open<H: Host>(
     let mut shards = Vec::new();
     for id in (0..record.shards).skip(core).step_by(setup.cores).map(ShardId) {
         let state = Rc::new(RefCell::new(State::new(id)));
-        let sink = Rc::new(ShardSink::new(host.observer(id)));
+        let audited = (!setup.audit_prefixes.all().is_empty()).then(|| {
+            let (prefixes, log) = (setup.audit_prefixes.clone(), &leasehold_log::RECORD);
+            Rc::new(RefCell::new(Audited::new(prefixes, setup.me.node, id, log)))
+        });
+        let audit = audited.clone().map(|audited| Audit {
+            audited,
+            state: Rc::clone(&state),
+            clock: host.clock(),
+        });
+        let sink = Rc::new(ShardSink { audit, ..ShardSink::new(host.observer(id)) });
         let group = Group::open(
             setup.group(record.cluster, id),
             wal.shard(id),
@@ -70,7 +80,7 @@ pub(super) async fn open<H: Host>(
             Rc::clone(&sink) as _,
         );
         let group = group.await.map_err(|error| NodeError::Damaged(error.to_string()))?;
-        let shard = Shard::new(id, group, state, Rc::clone(peers), shard_core.clone());
+        let shard = Shard::new(id, group, state, Rc::clone(peers), shard_core.clone(), audited);
         sink.connect(&shard);
         shards.push(shard);
     }
@@ -102,12 +112,20 @@ pub fn start_shards<E: Env>(
 pub struct ShardSink<E: Env> {
     observer: Option<Rc<dyn ApplySink>>,
     shard: OnceCell<Rc<Shard<E>>>,
+    audit: Option<Audit<E>>,
+}
+
+/// The audited keys. They also get what a group applies while it opens, before there is a shard.
+struct Audit<E: Env> {
+    audited: Rc<RefCell<Audited>>,
+    state: Rc<RefCell<State>>,
+    clock: E::Clock,
 }
 
 impl<E: Env> ShardSink<E> {
     /// Creates a sink that tells `observer` first.
     pub fn new(observer: Option<Rc<dyn ApplySink>>) -> Self {
-        Self { observer, shard: OnceCell::new() }
+        Self { observer, shard: OnceCell::new(), audit: None }
     }
 
     /// Tells `shard` from now on.
@@ -122,6 +140,7 @@ impl<E: Env> ApplySink for ShardSink<E> {
     }
 
     fn dated(&self, wall_ms: u64) {
+        self.audit.as_ref().inspect(|audit| audit.audited.borrow_mut().dated(wall_ms));
         self.shard.get().inspect(|shard| shard.dated(wall_ms));
     }
 
@@ -131,6 +150,12 @@ impl<E: Env> ApplySink for ShardSink<E> {
     }
 
     fn keep(&self, changes: &mut Changes) {
+        if let Some(Audit { audited, state, .. }) = &self.audit {
+            match self.shard.get() {
+                Some(shard) => shard.audit(&mut audited.borrow_mut(), changes),
+                None => audited.borrow_mut().applied(&state.borrow(), changes, false, |_| None),
+            }
+        }
         self.shard.get().inspect(|shard| shard.keep(changes));
     }
 
@@ -140,6 +165,9 @@ impl<E: Env> ApplySink for ShardSink<E> {
 
     fn installed(&self, state: &State) {
         self.observer.as_ref().inspect(|observer| observer.installed(state));
+        if let Some(Audit { audited, clock, .. }) = &self.audit {
+            audited.borrow_mut().installed(state, clock.wall_ms());
+        }
         self.shard.get().inspect(|shard| shard.installed());
     }
 }

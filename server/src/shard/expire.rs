@@ -241,7 +241,8 @@ impl<E: Env> Shard<E> {
     /// Updates the lease table and the timing wheel from applied events.
     pub(super) fn follow_leases(self: &Rc<Self>, events: &[Change]) {
         let leading = self.term.leading.get().is_some();
-        for event in events.iter().filter_map(Change::other) {
+        for change in events {
+            let Some(event) = change.other() else { continue };
             match event {
                 EventKind::LeaseEnded { lease, .. } => {
                     self.named.forget(Subject::Lease(*lease));
@@ -267,18 +268,18 @@ impl<E: Env> Shard<E> {
                     self.set_forced(key.clone(), *token, *lease);
                     self.log_forced(
                         "an operator forces the end of a hold",
-                        key,
+                        change,
                         *token,
                         (who, why),
                     );
                 }
-                EventKind::Ended { key, token, reason: EndReason::Forced { who, why }, .. }
+                EventKind::Ended { token, reason: EndReason::Forced { who, why }, .. }
                     if leading =>
                 {
-                    self.log_forced("a hold was forced to end", key, *token, (who, why));
+                    self.log_forced("a hold was forced to end", change, *token, (who, why));
                 }
-                EventKind::Ended { key, token, reason: EndReason::LeaseExpired, .. } if leading => {
-                    self.log_expired(key, *token);
+                EventKind::Ended { token, reason: EndReason::LeaseExpired, .. } if leading => {
+                    self.log_expired(change, *token);
                 }
                 EventKind::DelayBegan { key, token, delay_ms } if leading => {
                     self.set_delay(key.clone(), *token, *delay_ms);

@@ -25,7 +25,7 @@ impl<E: Env> Shard<E> {
             let kept = info.holders.iter().filter(|it| it.own_lease && is_given_up(it.lease));
             minimum_holds.extend(kept.map(|holder| holder.token));
         }
-        let (complete_since_ms, losses_since_ms) = past.reach_ms();
+        let (complete_since_ms, losses_since_ms) = past.reach_ms(request);
         let watch_after = past.revision_before(since_ms, state.revision());
         HistoryReply {
             now_ms,

@@ -13,6 +13,7 @@
 mod abandon;
 mod admission;
 mod announce;
+mod audited;
 mod backup;
 mod byte_window;
 mod cleanup;
@@ -74,6 +75,7 @@ pub use self::quarantine::Beginning;
 use self::waits::Waits;
 use crate::access::{Access, Usage};
 use crate::admin::{CoreHandle, Counter};
+use crate::audited::Audited;
 use crate::env::{Clock, Env, MonoTime};
 use crate::lease::{CoreWheel, LeaseTable, ShardTimers};
 use crate::raft::{Group, Leadership, Peers};
@@ -186,6 +188,7 @@ pub struct Shard<E: Env> {
     past: RefCell<Past>,
     gaps: missed_losses::Gaps,
     causes: RefCell<Causes>,
+    audited: Option<Rc<RefCell<Audited>>>,
 }
 
 impl<E: Env> Shard<E> {
@@ -197,10 +200,14 @@ impl<E: Env> Shard<E> {
         state: Rc<RefCell<State>>,
         peers: Rc<Peers<E>>,
         core: ShardCore<E>,
+        audited: Option<Rc<RefCell<Audited>>>,
     ) -> Rc<Self> {
         let ShardCore { shards_total, clock, wheel, metrics, watch_sizes, access, .. } = core;
         let watches = watch::Watches::new(&state.borrow(), watch_sizes);
-        let past = RefCell::new(Past::new(watch_sizes, state.borrow().revision(), clock.wall_ms()));
+        let prefixes =
+            audited.as_ref().map(|it| it.borrow().prefixes().clone()).unwrap_or_default();
+        let head = state.borrow().revision();
+        let past = RefCell::new(Past::new(watch_sizes, prefixes, head, clock.wall_ms()));
         let shard = Rc::new(Self {
             id,
             group,
@@ -238,6 +245,7 @@ impl<E: Env> Shard<E> {
             past,
             gaps: missed_losses::Gaps::default(),
             causes: RefCell::default(),
+            audited,
         });
         shard.listen_for_endings();
         shard.listen_for_roll_calls();

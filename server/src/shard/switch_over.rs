@@ -48,7 +48,10 @@ impl<E: Env> Shard<E> {
         let _detached = E::Rt::spawn(async move {
             let time = slot.deadline.since(shard.clock.now());
             match within::<E, _>(time, shard.check_successor(&command)).await {
-                Some(Ok(None)) => shard.push(command, slot),
+                Some(Ok(None)) => {
+                    shard.log_switch_over(&command);
+                    shard.push(command, slot);
+                }
                 Some(Ok(Some(outcome))) => shard.finish(slot, outcome, NodeId(0)),
                 Some(Err(refusal)) => shard.refuse_with(slot, refusal),
                 None => shard.refuse(slot, shard.too_late()),

@@ -1,6 +1,6 @@
 //! The holds of a shard that have ended, bounded in bytes. Losses have their own memory, so that
-//! ordinary traffic cannot displace them. Every node derives both lists from what it applies,
-//! and also when revisions were made and when the present waits began.
+//! ordinary traffic cannot displace them, and so has each of `audit-prefixes`. Every node derives the lists
+//! from what it applies, and also when revisions were made and when the present waits began.
 
 mod recalled;
 
@@ -16,10 +16,11 @@ pub(crate) use self::recalled::Recalled;
 use super::endings::{Announced, Ending};
 use super::sizes::Sizes;
 use super::times::RevisionTimes;
+use crate::prefixes::Prefixes;
 
 /// Memory of a record besides its texts, with unused places and the allocator's share.
 const FIXED_COST: usize = size_of::<Record>() * 5 / 4 + 48;
-/// A wait's share of `Past::bytes_max`. Its entry takes less than half of this.
+/// A wait's share of `Sizes::past`. Its entry takes less than half of this.
 const WAIT_COST: usize = 128;
 /// Number of the latest losses that a late announcement can still explain.
 const LATE_MAX: usize = 4096;
@@ -101,14 +102,15 @@ impl Record {
 struct Ring {
     records: VecDeque<Record>,
     bytes: usize,
+    bytes_max: usize,
     /// No hold that ended after this time is missing.
     complete_since_ms: u64,
 }
 
 impl Ring {
-    fn push(&mut self, record: Record, bytes_max: usize) {
+    fn push(&mut self, record: Record) {
         self.bytes += record.cost();
-        while let Some(oldest) = self.records.pop_front_if(|_| self.bytes > bytes_max) {
+        while let Some(oldest) = self.records.pop_front_if(|_| self.bytes > self.bytes_max) {
             self.bytes -= oldest.cost();
             self.complete_since_ms = self.complete_since_ms.max(oldest.ended_ms());
         }
@@ -133,13 +135,26 @@ impl Ring {
     }
 }
 
+/// The past of keys that share their memory.
+struct Part {
+    ordinary: Ring,
+    losses: Ring,
+}
+
+impl Part {
+    fn new(bytes_max: usize) -> Self {
+        let ring = || Ring { bytes_max, ..Ring::default() };
+        Self { ordinary: ring(), losses: ring() }
+    }
+}
+
 /// See the module.
 #[derive(Default)]
 pub struct Past {
-    ordinary: Ring,
-    losses: Ring,
-    /// The limit of each ring.
-    bytes_max: usize,
+    prefixes: Prefixes,
+    /// One for each prefix, and a last one for all other keys.
+    parts: Vec<Part>,
+    waits_max: usize,
     last: HistoryPosition,
     /// The revision up to which this node may have missed the ends of holds.
     skipped: Revision,
@@ -153,8 +168,11 @@ pub struct Past {
 
 impl Past {
     /// Creates the empty past of a state at `head`.
-    pub fn new(sizes: Sizes, head: Revision, now_ms: u64) -> Self {
-        let mut past = Self { bytes_max: sizes.past(), ..Self::default() };
+    pub fn new(sizes: Sizes, prefixes: Prefixes, head: Revision, now_ms: u64) -> Self {
+        let shares = prefixes.all().iter().map(|_| sizes.past() / prefixes.all().len());
+        let parts = shares.chain([sizes.past()]).map(Part::new).collect();
+        let waits_max = sizes.past() / WAIT_COST;
+        let mut past = Self { prefixes, parts, waits_max, ..Self::default() };
         if head > Revision(0) {
             past.skipped(head, now_ms);
         }
@@ -164,7 +182,9 @@ impl Past {
     /// Notes that holds and waits may have ended unseen, because the state came from the disk or from
     /// a snapshot.
     pub fn skipped(&mut self, head: Revision, now_ms: u64) {
-        (self.ordinary.complete_since_ms, self.losses.complete_since_ms) = (now_ms, now_ms);
+        for Part { ordinary, losses } in &mut self.parts {
+            (ordinary.complete_since_ms, losses.complete_since_ms) = (now_ms, now_ms);
+        }
         self.skipped = head;
         self.waits.clear();
         self.times = RevisionTimes::default();
@@ -187,13 +207,16 @@ impl Past {
     ) {
         let is_late = endings.iter().any(|(lease, _)| !is_live(*lease));
         self.announced.add(endings, is_live);
-        if is_late {
-            let latest = self.losses.records.iter_mut().rev().take(LATE_MAX);
+        if !is_late {
+            return;
+        }
+        for Part { losses, .. } in &mut self.parts {
+            let latest = losses.records.iter_mut().rev().take(LATE_MAX);
             for record in latest.filter(|record| record.is_unexplained()) {
-                self.losses.bytes -= record.cost();
+                losses.bytes -= record.cost();
                 record.ending =
                     self.announced.endings.get(&record.hold.lease).cloned().map(Box::new);
-                self.losses.bytes += record.cost();
+                losses.bytes += record.cost();
                 if record.has_expired() {
                     expired(record.label());
                 }
@@ -222,11 +245,11 @@ impl Past {
             if record.has_expired() {
                 expired(record.label());
             }
-            let ring = if record.may_be_loss() { &mut self.losses } else { &mut self.ordinary };
-            ring.push(record, self.bytes_max);
+            let Part { ordinary, losses } = self.part_of(&record.hold.key);
+            if record.may_be_loss() { losses } else { ordinary }.push(record);
         }
         for event in changes.list.iter().filter_map(Change::other) {
-            let has_room = self.waits.len() < self.bytes_max / WAIT_COST;
+            let has_room = self.waits.len() < self.waits_max;
             match event {
                 EventKind::Queued { lease, number, .. } if has_room => {
                     self.waits.insert((*lease, *number), self.wall_ms);
@@ -252,10 +275,32 @@ impl Past {
         self.times.before(wall_ms, head)
     }
 
-    /// Returns the times after which no hold is missing, and no loss.
-    pub fn reach_ms(&self) -> (u64, u64) {
-        let losses = self.losses.complete_since_ms;
-        (losses.max(self.ordinary.complete_since_ms), losses)
+    fn place_of(&self, key: &[u8]) -> usize {
+        self.prefixes.of(key).unwrap_or(self.prefixes.all().len())
+    }
+
+    fn part_of(&mut self, key: &[u8]) -> &mut Part {
+        let place = self.place_of(key);
+        &mut self.parts[place]
+    }
+
+    /// Iterates over the parts that may have keys which a request asks for.
+    fn parts_for(&self, request: &HistoryRequest) -> impl Iterator<Item = &Part> {
+        let own = self.place_of(&request.key);
+        let is_below = move |place: usize| {
+            let prefix = self.prefixes.all().get(place).filter(|_| request.prefix);
+            prefix.is_some_and(|prefix| prefix.as_bytes().starts_with(&request.key))
+        };
+        let places = (0..self.parts.len()).filter(move |place| *place == own || is_below(*place));
+        places.map(|place| &self.parts[place])
+    }
+
+    /// Returns the times after which no hold of the requested keys is missing, and no loss.
+    pub fn reach_ms(&self, request: &HistoryRequest) -> (u64, u64) {
+        self.parts_for(request).fold((0, 0), |(holds, losses), part| {
+            let losses = losses.max(part.losses.complete_since_ms);
+            (losses.max(holds).max(part.ordinary.complete_since_ms), losses)
+        })
     }
 
     /// Returns a page of the holds that ended at `since_ms` or later, and where the next one begins.
@@ -264,9 +309,12 @@ impl Past {
         request: &HistoryRequest,
         since_ms: u64,
     ) -> (Vec<PastHold>, Option<HistoryPosition>) {
-        let mut found = self.losses.find(request, since_ms);
-        if !request.losses_only {
-            found.extend(self.ordinary.find(request, since_ms));
+        let mut found = Vec::new();
+        for Part { ordinary, losses } in self.parts_for(request) {
+            found.extend(losses.find(request, since_ms));
+            if !request.losses_only {
+                found.extend(ordinary.find(request, since_ms));
+            }
         }
         found.sort_by_key(|record| Reverse(record.position()));
         let more = found.len() > request.limit as usize;
@@ -278,7 +326,7 @@ impl Past {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_protocol::ids::{Mode, Token};
+    use leasehold_protocol::ids::{Mode, ShardId, Token};
 
     use super::*;
 
@@ -299,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_late_notice_explains_the_expiries_that_it_names() {
-        let mut past = Past::new(Sizes::of(1), Revision(0), 0);
+        let mut past = Past::new(Sizes::of(1), Prefixes::default(), Revision(0), 0);
         let counted = std::cell::Cell::new(0);
         let count = |_: &[u8]| counted.set(counted.get() + 1);
         let ended_holds = (1..=4).map(expired).collect();
@@ -308,10 +356,46 @@ mod tests {
         past.announce((1..).map(LeaseId).zip(endings).collect(), |_| false, count);
         assert_eq!(counted.get(), 2);
 
-        let holds = past.losses.records.iter().map(Record::to_wire);
+        let losses = &past.parts[0].losses;
+        let holds = losses.records.iter().map(Record::to_wire);
         let seen: Vec<_> = holds.map(|hold| (hold.lost, hold.minimum_hold, hold.cause)).collect();
         let crash = (true, false, Some("signal 9".to_owned()));
         assert_eq!(seen, [(true, false, None), (false, true, None), crash, (false, false, None)]);
-        assert_eq!(past.losses.bytes, past.losses.records.iter().map(Record::cost).sum::<usize>());
+        assert_eq!(losses.bytes, losses.records.iter().map(Record::cost).sum::<usize>());
+    }
+
+    pub(super) fn request(key: &str, prefix: bool) -> HistoryRequest {
+        HistoryRequest {
+            shard: ShardId(0),
+            prefix,
+            key: key.into(),
+            within_ms: u64::MAX,
+            losses_only: false,
+            before: None,
+            limit: 2,
+            timeout_ms: 0,
+        }
+    }
+
+    #[test]
+    fn no_traffic_displaces_the_holds_of_another_prefix() {
+        let sizes = Sizes { history: 1 << 16, ..Sizes::of(1) };
+        let prefixes = Prefixes::parse("a/busy/,a/quiet/").unwrap();
+        let mut past = Past::new(sizes, prefixes, Revision(0), 0);
+        let busy = ["a/busy/k", "a/other"].into_iter().cycle().take(500);
+        for (index, key) in (1..).zip(["a/quiet/k"].into_iter().chain(busy)) {
+            let lost = EndedHold { key: key.as_bytes().into(), ..expired(2 * index) };
+            let (revision, reason) = (Revision(2 * index + 1), EndReason::Released);
+            let ended_holds = vec![lost.clone(), EndedHold { revision, reason, ..lost }];
+            past.applied(&mut Changes { list: Vec::new(), ended_holds }, |_| {});
+        }
+        for (key, prefix) in [("a/quiet/k", false), ("a/quiet/", true)] {
+            let request = request(key, prefix);
+            assert_eq!((past.page(&request, 0).0.len(), past.reach_ms(&request)), (2, (0, 0)));
+        }
+        assert_eq!(past.page(&request("a/q", true), 0).0.len(), 2);
+        for key in ["a/", "a/busy/", "a/other"] {
+            assert_eq!(past.reach_ms(&request(key, true)), (1, 1), "{key}");
+        }
     }
 }

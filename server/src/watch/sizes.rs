@@ -42,7 +42,7 @@ impl Sizes {
         Self { pending: self.pending.min(buffers / 8), ..self }
     }
 
-    /// Returns the memory for lost holds. Other past holds have as much again.
+    /// Returns the memory for lost holds. Other past holds have as much again, and the audited keys as much as both.
     pub(super) const fn past(&self) -> usize {
         self.history / 8
     }

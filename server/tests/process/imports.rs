@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 /// Each module may use only those before it.
-const ORDER: &str = "env allocations exit reload trace threads shutdown quorum lease wal rt heap \
-                     disk admin tls access reply config identity error raft health watch shard member policy \
+const ORDER: &str = "env allocations exit reload trace threads shutdown prefixes quorum lease wal rt heap \
+                     disk admin tls access reply config identity error raft health watch audited shard member policy \
                      net node restore doctor cli";
 
 fn check(path: &Path, allowed: &[&str]) {

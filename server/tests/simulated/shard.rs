@@ -95,7 +95,7 @@ fn start_measured_shard(
         ttl_ms_max: TTL_MS_MAX,
     };
     let Running { group, state, peers, seen, .. } = running.clone();
-    let shard = Shard::new(SHARD, group, state, peers.clone(), core);
+    let shard = Shard::new(SHARD, group, state, peers.clone(), core, None);
     let sink = ShardSink::new(None);
     sink.connect(&shard);
     seen.other.replace(Some(Rc::new(sink)));

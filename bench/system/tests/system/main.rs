@@ -1,5 +1,6 @@
 //! Real clusters under load and faults, and beside other systems. Part of `make test-all`.
 
+mod audited;
 mod contention;
 mod fencing;
 mod follow;
@@ -21,6 +22,7 @@ mod recipes_lock;
 mod recipes_machine;
 mod recipes_session;
 mod recipes_time;
+mod restarted_workers;
 mod shutdown;
 mod sick;
 mod slow;

@@ -2,6 +2,7 @@
 //! dashboard and the alerts use only metrics that exist.
 
 mod disk;
+mod elections;
 pub(crate) mod scrapes;
 mod tenants;
 
@@ -112,6 +113,7 @@ fn holders_fall_silent(cluster: &Cluster, scrapes: &mut Scrapes) {
         logs.sum::<usize>()
     };
     until("the log names one", || named() > 0);
+    assert!(cluster.ids().any(|id| cluster.log(id).contains(" holder=\"")), "and its holder");
     assert!(named() < HOLDERS as usize, "the log names them all");
 }
 
@@ -339,7 +341,10 @@ fn dashboard_and_alerts_use_metrics_that_exist() {
     until("the links are measured", || page().contains("leasehold_peer_round_trip_seconds{"));
     // This cluster has no tenants, so their metrics are declared but have no samples.
     let page = page().replace("# TYPE leasehold_tenant_", "leasehold_tenant_");
-    // Nor has it problems.
+    // Nor has it audited keys, or problems.
+    let page = page.replace("# TYPE leasehold_key_", "leasehold_key_");
+    let page = page.replace("# TYPE leasehold_group_", "leasehold_group_");
+    let page = page.replace("# TYPE leasehold_audited_", "leasehold_audited_");
     let page = page.replace("# TYPE leasehold_problem", "leasehold_problem");
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let shown: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();

@@ -11,7 +11,7 @@ use leasehold_protocol::event::EndReason;
 use leasehold_protocol::history::{HistoryPosition, HistoryReply, PastHold};
 use leasehold_protocol::ids::{Revision, Token};
 
-use super::{Ending, Past, Record, Ring};
+use super::{Ending, Part, Past, Record};
 
 /// The losses of a peer up to one revision.
 pub(crate) struct Recalled {
@@ -86,7 +86,13 @@ impl Past {
         if recalled.until < self.skipped {
             return;
         }
-        let Ring { mut records, complete_since_ms, .. } = std::mem::take(&mut self.losses);
+        let mut records = Vec::new();
+        for Part { losses, .. } in &mut self.parts {
+            records.extend(std::mem::take(&mut losses.records));
+            losses.bytes = 0;
+            losses.complete_since_ms = losses.complete_since_ms.min(recalled.complete_since_ms);
+        }
+        records.sort_by_key(Record::position);
         for record in &mut records {
             recalled.explain(record);
         }
@@ -99,9 +105,8 @@ impl Past {
         for (record, index) in earlier.iter_mut().rev().zip((0..=u32::MAX).rev()) {
             (record.hold.revision, record.index) = (self.skipped, index);
         }
-        self.losses.complete_since_ms = complete_since_ms.min(recalled.complete_since_ms);
         for record in earlier.into_iter().chain(later) {
-            self.losses.push(record, self.bytes_max);
+            self.part_of(&record.hold.key).losses.push(record);
         }
     }
 }
@@ -110,14 +115,22 @@ impl Past {
 mod tests {
     use leasehold_core::Changes;
     use leasehold_protocol::history::HistoryRequest;
-    use leasehold_protocol::ids::{LeaseId, ShardId};
+    use leasehold_protocol::ids::LeaseId;
 
-    use super::super::tests::expired;
+    use super::super::tests::{expired, request};
     use super::*;
+    use crate::prefixes::Prefixes;
     use crate::watch::Sizes;
 
+    fn prefixes() -> Prefixes {
+        Prefixes::parse("1").unwrap()
+    }
+
+    /// Every second hold has an audited key.
     fn apply(past: &mut Past, leases: impl Iterator<Item = u64>) {
-        let ended_holds = leases.map(|it| EndedHold { lasted_ms: it, ..expired(it) }).collect();
+        let key = |lease: u64| (lease % 2).to_string().as_bytes().into();
+        let ended_holds =
+            leases.map(|it| EndedHold { key: key(it), lasted_ms: it, ..expired(it) }).collect();
         past.applied(&mut Changes { list: Vec::new(), ended_holds }, |_| {});
     }
 
@@ -125,17 +138,8 @@ mod tests {
     fn pages(past: &Past, end: HistoryPosition) -> Vec<HistoryReply> {
         let (mut pages, mut before) = (Vec::new(), Some(end));
         while before.is_some() {
-            let request = HistoryRequest {
-                shard: ShardId(0),
-                prefix: true,
-                key: Vec::new(),
-                within_ms: u64::MAX,
-                losses_only: true,
-                before,
-                limit: 2,
-                timeout_ms: 0,
-            };
-            let ((holds, next), reach) = (past.page(&request, 0), past.reach_ms());
+            let request = HistoryRequest { losses_only: true, before, ..request("", true) };
+            let ((holds, next), reach) = (past.page(&request, 0), past.reach_ms(&request));
             before = next;
             pages.push(HistoryReply {
                 now_ms: 0,
@@ -161,18 +165,22 @@ mod tests {
 
     #[test]
     fn a_peer_fills_the_gap_and_explains_what_was_replayed() {
-        let mut peer = Past::new(Sizes::of(1), Revision(0), 0);
+        let mut peer = Past::new(Sizes::of(1), prefixes(), Revision(0), 0);
         let ending = |lease| if lease == 6 { Ending::MinimumHold } else { Ending::Silence };
         peer.announce((1..=7).map(|it| (LeaseId(it), ending(it))).collect(), |_| true, |_| {});
         apply(&mut peer, 1..=7);
-        let mut past = Past::new(Sizes::of(1), Revision(0), 0);
+        let mut past = Past::new(Sizes::of(1), prefixes(), Revision(0), 0);
         apply(&mut past, 1..=1);
         past.skipped(Revision(4), 100);
         apply(&mut past, 5..=8);
 
         recall(&mut past, &peer, 3);
-        assert_eq!(past.reach_ms(), (100, 100), "those losses do not reach the end of the gap");
-        recall(&mut past, &Past::new(Sizes::of(1), Revision(7), 200), 7);
+        assert_eq!(
+            past.reach_ms(&request("", true)),
+            (100, 100),
+            "those losses do not reach the end of the gap"
+        );
+        recall(&mut past, &Past::new(Sizes::of(1), prefixes(), Revision(7), 200), 7);
         for _ in 0..2 {
             recall(&mut past, &peer, 7);
             let all = pages(&past, Recalled::until(Revision(8)).end());
@@ -180,7 +188,7 @@ mod tests {
             let (lost, unknown): (Vec<_>, Vec<_>) = all.partition(|hold| hold.lost);
             let leases = |holds: Vec<&PastHold>| holds.iter().map(|it| it.lease.0).collect();
             assert_eq!((leases(lost), leases(unknown)), (vec![7, 5, 4, 3, 2, 1], vec![8]));
-            assert_eq!(past.reach_ms(), (100, 0));
+            assert_eq!(past.reach_ms(&request("", true)), (100, 0));
         }
     }
 }

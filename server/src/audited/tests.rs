@@ -1,0 +1,84 @@
+use std::io::{BufRead as _, BufReader, Lines, PipeReader};
+
+use leasehold_core::Change;
+use leasehold_protocol::ids::{Mode, Revision, Token};
+use leasehold_protocol::limits::{AUDIT_QUEUE_LEN_MAX, AUDIT_ROWS_MAX};
+use serde_json::Value;
+
+use super::*;
+use crate::admin::GroupRow;
+
+fn audited(prefixes: &str) -> (Audited, &'static Log, Lines<BufReader<PipeReader>>) {
+    let (reader, writer) = std::io::pipe().unwrap();
+    let log = Box::leak(Box::new(Log::new(writer)));
+    let audited = Audited::new(Prefixes::parse(prefixes).unwrap(), NodeId(1), ShardId(0), log);
+    (audited, log, BufReader::new(reader).lines())
+}
+
+fn grant(audited: &mut Audited, key: &str, number: u64) {
+    let (key, lease, token) = (key.as_bytes().into(), LeaseId(1), Token(number));
+    let what = What::Locked { key, lease, mode: Mode::EXCLUSIVE, token };
+    let label = Some("a\n\u{202e}\"b".as_bytes().into());
+    let list = vec![Change { revision: Revision(number), what, label, value: None }];
+    let changes = Changes { list, ended_holds: Vec::new() };
+    audited.applied(&State::new(ShardId(0)), &changes, true, |_| None);
+}
+
+#[test]
+fn a_gap_begins_where_the_lines_for_a_slow_reader_end() {
+    let (mut audited, log, mut lines) = audited("a/");
+    let count = AUDIT_QUEUE_LEN_MAX as u64 + 5_000;
+    (1..=count).for_each(|number| grant(&mut audited, "a/k", number));
+    let reader = std::thread::spawn(move || {
+        for number in 1.. {
+            let text = lines.next().unwrap().unwrap();
+            assert!(text.is_ascii(), "{text}");
+            let line: Value = serde_json::from_str(&text).unwrap();
+            if line["event"] == "gap" {
+                return (number - 1, line);
+            }
+            assert_eq!(line["revision"], number);
+            assert_eq!(line["holder"], "a\n\u{202e}\"b");
+        }
+        unreachable!()
+    });
+    log.wait(std::time::Duration::MAX);
+    grant(&mut audited, "a/k", count + 1);
+    audited.record.resume(Revision(count + 1), 0, iter::empty());
+    let (written, gap) = reader.join().unwrap();
+    assert!((AUDIT_QUEUE_LEN_MAX as u64..count).contains(&written), "{written}");
+    assert_eq!((&gap["cause"], &gap["after"]), (&"slow_reader".into(), &written.into()));
+    assert_eq!(gap["revision"], count + 1);
+}
+
+#[test]
+fn each_prefix_has_its_own_rows() {
+    let (mut audited, _, _lines) = audited("a/,b/");
+    for number in 1..=2 * AUDIT_ROWS_MAX as u64 {
+        grant(&mut audited, &format!("a/{number}"), number);
+    }
+    for key in ["b/leader", "c/secret", "b/leader"] {
+        grant(&mut audited, key, 1);
+    }
+    let rows = audited.rows();
+    assert_eq!([0, 1].map(|place| rows[place].keys.len()), [AUDIT_ROWS_MAX, 1]);
+    assert_eq!((&*rows[1].keys[0].0, rows[1].keys[0].1.grants), ("b/leader", 2));
+}
+
+#[test]
+fn a_group_has_one_row_that_outlasts_its_workers() {
+    let mut table = Table::new(&Prefixes::parse("g,h/{group}/1").unwrap());
+    let mut update = |place, key: &str, holders, limit| {
+        table.update(place, key, KeyCounts { holders, waiters: 0, limit }, false);
+        table.rows()
+    };
+    update(0, "g/{group}/size", 1, 3);
+    update(0, "g/{group}/worker-00000000000000ff", 1, 0);
+    update(0, "g/{group}/7", 1, 0);
+    let rows = update(0, "g/{group}/2", 1, 0);
+    assert_eq!((rows[0].keys.len(), rows[0].groups[0].1), (0, GroupRow { partitions: 3, idle: 2 }));
+    update(0, "g/{group}/2", 0, 0);
+    assert_eq!(update(0, "g/{group}/size", 0, 0)[0].groups[0].1.idle, 3);
+    let rows = update(1, "h/{group}/1", 1, 0);
+    assert_eq!((rows[1].keys.len(), rows[1].groups.len()), (1, 0), "a part is no group");
+}
