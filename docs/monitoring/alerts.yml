@@ -199,10 +199,12 @@ groups:
   - name: leasehold-elections
     rules:
       # A restarted node may not know a key that everybody has left, so Prometheus remembers it for a day.
+      # If no node shows the prefix, nothing is known, and LeaseholdNoMajority fires instead.
       - alert: LeaseholdNoLeader
         expr: |
-          max by (job, key) (max_over_time(leasehold_key_holders[1d]))
-            unless max by (job, key) (leasehold_key_holders) > 0
+          max by (job, prefix, key) (max_over_time(leasehold_key_holders[1d]))
+            and on (job, prefix) leasehold_audited_keys
+            unless on (job, key) leasehold_key_holders > 0
         for: 30s
         labels:
           severity: critical
@@ -230,8 +232,9 @@ groups:
 
       - alert: LeaseholdIdlePartition
         expr: |
-          max by (job, group) (max_over_time(leasehold_group_idle_partitions[1d]))
-            unless min by (job, group) (leasehold_group_idle_partitions) == 0
+          max by (job, prefix, group) (max_over_time(leasehold_group_idle_partitions[1d]))
+            and on (job, prefix) leasehold_audited_keys
+            unless on (job, group) leasehold_group_idle_partitions == 0
         for: 1m
         labels:
           severity: critical

@@ -63,6 +63,11 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     if timeline.is_empty() && !options.json && !args.prefix && !args.key.is_empty() {
         hint("only this very key was searched: add --prefix for all keys that begin with it");
     }
+    let since_ms =
+        args.since.map(|ago| timeline.past.now_ms.saturating_sub(ago.as_millis() as u64));
+    if timeline.is_empty() && since_ms.zip(args.until).is_some_and(|(since, until)| until < since) {
+        hint("--until is not later than --since: swap them for the time in between");
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{mem, panic, ptr, thread};
 
@@ -29,7 +29,8 @@ pub static STDERR: LazyLock<Log> = LazyLock::new(|| Log::new(io::stderr()));
 pub static STDOUT: LazyLock<Log> = LazyLock::new(|| Log::new(io::stdout()));
 
 /// Standard error again, for lines that other messages must not displace. See `Log::offer`.
-pub static RECORD: LazyLock<Log> = LazyLock::new(|| Log::new(io::stderr()));
+pub static RECORD: LazyLock<Log> =
+    LazyLock::new(|| Log { writing: Arc::clone(&STDERR.writing), ..Log::new(io::stderr()) });
 
 /// Queues a line for standard error.
 pub fn line(text: impl Display) {
@@ -62,15 +63,27 @@ pub fn install() {
 /// The queue of one output. As a writer for `tracing`, it escapes each event as one line.
 pub struct Log {
     output: Box<dyn AsFd + Send + Sync>,
+    /// Shared by the queues of one output, because a long message takes several writes.
+    writing: Arc<Mutex<()>>,
     state: Mutex<State>,
     queued: Condvar,
     drained: Condvar,
+}
+
+/// See `Log::progress`.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// Whether a message is queued or being written.
+    pub is_busy: bool,
+    /// Number of messages that the output has refused, as a full disk or a closed pipe does.
+    pub failures: u64,
 }
 
 #[derive(Default)]
 struct State {
     queue: VecDeque<String>,
     dropped: u64,
+    failures: u64,
     has_thread: bool,
     /// Whether a message is queued or being written.
     is_busy: bool,
@@ -82,7 +95,8 @@ impl Log {
     /// Creates the queue of an output.
     pub fn new(output: impl AsFd + Send + Sync + 'static) -> Self {
         let (queued, drained) = (Condvar::new(), Condvar::new());
-        Self { output: Box::new(output), state: Mutex::default(), queued, drained }
+        let (writing, state) = (Arc::default(), Mutex::default());
+        Self { output: Box::new(output), writing, state, queued, drained }
     }
 
     /// Queues a message as it is.
@@ -114,9 +128,10 @@ impl Log {
         has_room
     }
 
-    /// Whether a message is queued or being written.
-    pub fn is_busy(&self) -> bool {
-        self.state().is_busy
+    /// Returns how far the messages have got.
+    pub fn progress(&self) -> Progress {
+        let state = self.state();
+        Progress { is_busy: state.is_busy, failures: state.failures }
     }
 
     fn started(&'static self) -> MutexGuard<'static, State> {
@@ -164,11 +179,14 @@ impl Log {
             };
             let dropped = mem::take(&mut state.dropped);
             drop(state);
+            let writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
             if dropped > 0 {
                 write(self.output.as_fd(), format!("{dropped} log lines dropped\n").as_bytes());
             }
-            write(self.output.as_fd(), message.as_bytes());
+            let is_written = write(self.output.as_fd(), message.as_bytes());
+            drop(writing);
             state = self.state();
+            state.failures += u64::from(!is_written);
         }
     }
 
@@ -189,16 +207,16 @@ impl Write for &'static Log {
     }
 }
 
-/// Writes without the standard library's lock, for which other threads would wait.
-fn write(output: BorrowedFd<'_>, mut bytes: &[u8]) {
+/// Writes without the standard library's lock, for which other threads would wait. Returns whether it could.
+fn write(output: BorrowedFd<'_>, mut bytes: &[u8]) -> bool {
     while !bytes.is_empty() {
         match rustix::io::write(output, bytes) {
             Ok(written @ 1..) => bytes = &bytes[written..],
             Err(Errno::INTR | Errno::AGAIN) if is_writable(output, None) => {}
-            // There is nowhere to report the failure.
-            _ => return,
+            _ => return false,
         }
     }
+    true
 }
 
 fn is_writable(output: BorrowedFd<'_>, limit: Option<&Timespec>) -> bool {

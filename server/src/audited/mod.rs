@@ -12,7 +12,7 @@ mod tests;
 use std::iter;
 use std::sync::Arc;
 
-use leasehold_core::{Changes, KeyCounts, State, What};
+use leasehold_core::{Changes, State, What};
 use leasehold_log::Log;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
@@ -31,6 +31,8 @@ pub struct Audited {
     prefixes: Prefixes,
     record: Record,
     table: Table,
+    /// Whether the table follows the events. It begins with the present state, and not with the keys of old entries.
+    is_table_current: bool,
     /// The proposer's wall time of the entry that is being applied.
     entry_ms: u64,
 }
@@ -39,7 +41,7 @@ impl Audited {
     /// Creates it for a shard whose state is still empty. The record goes to `log`.
     pub fn new(prefixes: Prefixes, node: NodeId, shard: ShardId, log: &'static Log) -> Self {
         let (record, table) = (Record::new(node, shard, log), Table::new(&prefixes));
-        Self { prefixes, record, table, entry_ms: 0 }
+        Self { prefixes, record, table, is_table_current: false, entry_ms: 0 }
     }
 
     /// Returns the prefixes.
@@ -72,7 +74,9 @@ impl Audited {
 
             let (name, event) = (String::from_utf8_lossy(key), change.to_event().kind);
             let is_new_grant = are_recent && matches!(event, EventKind::Granted { .. });
-            self.table.update(place, &name, state.counts(key), is_new_grant);
+            if self.is_table_current {
+                self.table.update(place, &name, state.counts(key), is_new_grant);
+            }
             let line = match ended {
                 Some(hold) => Some(Line::of_end(hold, ending(hold.lease).as_ref())),
                 None => Line::of_event(&event, self.entry_ms, state),
@@ -86,11 +90,7 @@ impl Audited {
 
     /// Follows a snapshot, from the disk or from the leader.
     pub fn installed(&mut self, state: &State, now_ms: u64) {
-        self.table.vacate();
-        for (place, info) in keys(&self.prefixes, state) {
-            let KeyInfo { holders_total: holders, waiters_total: waiters, limit, .. } = info;
-            self.table.update(place, &info.key, KeyCounts { holders, waiters, limit }, false);
-        }
+        self.is_table_current = false;
         self.record.skipped();
         self.resume(state, now_ms);
     }
@@ -100,8 +100,14 @@ impl Audited {
         self.record.resume(state.revision(), now_ms, keys(&self.prefixes, state).map(|it| it.1));
     }
 
-    /// Returns the values for the metrics.
-    pub fn rows(&mut self) -> Arc<[PrefixRows]> {
+    /// Returns the values for the metrics. Call it only if `state` is up to date.
+    pub fn rows(&mut self, state: &State) -> Arc<[PrefixRows]> {
+        if !std::mem::replace(&mut self.is_table_current, true) {
+            self.table.vacate();
+            for (place, info) in keys(&self.prefixes, state) {
+                self.table.update(place, &info.key, state.counts(info.key.as_bytes()), false);
+            }
+        }
         self.table.rows()
     }
 }

@@ -5,7 +5,7 @@
 
 use leasehold_core::Change;
 use leasehold_input::show::printable;
-use leasehold_log::Log;
+use leasehold_log::{Log, Progress};
 use leasehold_protocol::ids::{NodeId, Revision, ShardId};
 use leasehold_protocol::limits::{AUDIT_HELD_MAX, AUDIT_QUEUE_LEN_MAX};
 use leasehold_protocol::reply::KeyInfo;
@@ -42,13 +42,14 @@ struct Gap {
     after: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Cause {
     /// This process began with a snapshot. An earlier one may have written the lines.
     Start,
     Snapshot,
     SlowReader,
+    FailedWrite,
 }
 
 /// See the module.
@@ -58,13 +59,17 @@ pub(super) struct Record {
     log: &'static Log,
     /// The last revision that was applied.
     head: Revision,
+    /// All lines up to this revision have reached the output.
+    confirmed: Revision,
+    /// The log's failures that a gap covers.
+    failures: u64,
     /// While this is set, no line is written.
     gap: Option<Gap>,
 }
 
 impl Record {
     pub(super) const fn new(node: NodeId, shard: ShardId, log: &'static Log) -> Self {
-        Self { node, shard, log, head: Revision(0), gap: None }
+        Self { node, shard, log, head: Revision(0), confirmed: Revision(0), failures: 0, gap: None }
     }
 
     pub(super) fn write(&mut self, change: &Change, key: &str, entry_ms: u64, line: &Line) {
@@ -94,9 +99,22 @@ impl Record {
         keys: impl Iterator<Item = KeyInfo>,
     ) {
         self.head = head;
-        let Some(gap) = self.gap else { return };
+        let Progress { is_busy, failures } = self.log.progress();
+        if std::mem::replace(&mut self.failures, failures) != failures {
+            self.gap = None;
+            self.begin_gap(Cause::FailedWrite, self.confirmed);
+            // This ends a torn line, and shows by the next call whether the output works again.
+            let _is_queued = self.log.offer("\n".to_owned(), AUDIT_QUEUE_LEN_MAX);
+            return;
+        }
+        let Some(gap) = self.gap else {
+            if !is_busy {
+                self.confirmed = head;
+            }
+            return;
+        };
         // Otherwise gaps and their holds would take what little room the reader makes.
-        let must_wait = gap.cause == Cause::SlowReader && self.log.is_busy();
+        let must_wait = is_busy && matches!(gap.cause, Cause::SlowReader | Cause::FailedWrite);
         if must_wait || !self.offer("gap", now_ms, head, gap) {
             return;
         }

@@ -1,6 +1,8 @@
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, Lines, PipeReader};
+use std::time::Duration;
 
-use leasehold_core::Change;
+use leasehold_core::{Change, KeyCounts};
 use leasehold_protocol::ids::{Mode, Revision, Token};
 use leasehold_protocol::limits::{AUDIT_QUEUE_LEN_MAX, AUDIT_ROWS_MAX};
 use serde_json::Value;
@@ -42,7 +44,7 @@ fn a_gap_begins_where_the_lines_for_a_slow_reader_end() {
         }
         unreachable!()
     });
-    log.wait(std::time::Duration::MAX);
+    log.wait(Duration::MAX);
     grant(&mut audited, "a/k", count + 1);
     audited.record.resume(Revision(count + 1), 0, iter::empty());
     let (written, gap) = reader.join().unwrap();
@@ -52,15 +54,43 @@ fn a_gap_begins_where_the_lines_for_a_slow_reader_end() {
 }
 
 #[test]
+fn lines_that_the_output_refuses_are_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pipe");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RWXU).unwrap();
+    let open = || BufReader::new(File::options().read(true).write(true).open(&path).unwrap());
+    let reader = open();
+    let log = &*Box::leak(Box::new(Log::new(File::options().write(true).open(&path).unwrap())));
+    let mut audited = Audited::new(Prefixes::parse("a/").unwrap(), NodeId(1), ShardId(0), log);
+    let mut step = |number| {
+        grant(&mut audited, "a/k", number);
+        log.wait(Duration::MAX);
+        audited.record.resume(Revision(number), 0, iter::empty());
+        log.wait(Duration::MAX);
+    };
+    step(1);
+    drop(reader);
+    (2..=3).for_each(&mut step);
+    let reader = open();
+    (4..=6).for_each(&mut step);
+    let lines = reader.lines().filter_map(|line| serde_json::from_str(&line.unwrap()).ok());
+    let lines: Vec<Value> = lines.take(3).collect();
+    assert_eq!(lines.iter().map(|line| &line["revision"]).collect::<Vec<_>>(), [1, 5, 6]);
+    assert_eq!((&lines[1]["cause"], &lines[1]["after"]), (&"failed_write".into(), &1.into()));
+}
+
+#[test]
 fn each_prefix_has_its_own_rows() {
-    let (mut audited, _, _lines) = audited("a/,b/");
+    let ((mut audited, _, _lines), state) = (audited("a/,b/"), State::new(ShardId(0)));
+    grant(&mut audited, "b/retired", 1);
+    assert!(audited.rows(&state)[1].keys.is_empty(), "an old entry makes no row");
     for number in 1..=2 * AUDIT_ROWS_MAX as u64 {
         grant(&mut audited, &format!("a/{number}"), number);
     }
     for key in ["b/leader", "c/secret", "b/leader"] {
         grant(&mut audited, key, 1);
     }
-    let rows = audited.rows();
+    let rows = audited.rows(&state);
     assert_eq!([0, 1].map(|place| rows[place].keys.len()), [AUDIT_ROWS_MAX, 1]);
     assert_eq!((&*rows[1].keys[0].0, rows[1].keys[0].1.grants), ("b/leader", 2));
 }

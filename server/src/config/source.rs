@@ -149,12 +149,12 @@ fn as_text(value: &Value, key: &Key) -> Result<String, String> {
         (Kind::Number, Value::Integer(number)) => Ok(number.to_string()),
         (Kind::Switch, Value::Boolean(switch)) => Ok(switch.to_string()),
         (Kind::Text | Kind::List, Value::String(text)) => Ok(text.clone()),
-        // Its halves would choose keys that nobody has named.
+        // Joined, such items would choose other keys than those that were named.
         (Kind::List, Value::Array(items))
             if key.name == "audit-prefixes"
-                && items.iter().filter_map(Value::as_str).any(|item| item.contains(',')) =>
+                && items.iter().filter_map(Value::as_str).any(|it| it.is_empty() || it.contains(',')) =>
         {
-            Err("an item has a comma; end the prefix before it".to_owned())
+            Err("an item is empty or has a comma; write \"*\" for all keys, and end a prefix before a comma".to_owned())
         }
         (Kind::List, Value::Array(items)) => join(items),
         (kind, _) => {

@@ -20,8 +20,9 @@ impl<E: Env> Shard<E> {
     /// A node that is not up to date shows none, because its stale holder would silence the alert of the others.
     pub fn publish_audited(&self, is_up_to_date: bool) {
         let Some(mut audited) = self.audited.as_ref().map(|it| it.borrow_mut()) else { return };
-        audited.resume(&self.state.borrow(), self.clock.wall_ms());
-        let rows = if is_up_to_date { audited.rows() } else { Arc::default() };
+        let state = self.state.borrow();
+        audited.resume(&state, self.clock.wall_ms());
+        let rows = if is_up_to_date { audited.rows(&state) } else { Arc::default() };
         self.metrics.keys().publish(self.id.0, rows);
     }
 }

@@ -8,7 +8,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, token_hash};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::pipe::Pipe;
-use leasehold_harness::process::{Process, beside_others};
+use leasehold_harness::process::beside_others;
 use leasehold_harness::{documents, skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -37,7 +37,9 @@ fn as_in_the_manual(cluster: &Cluster, index: usize, at: &str) -> Vec<Value> {
     let pages = documents::all().expect("readable");
     let page = pages.iter().find(|it| it.path.ends_with("operate/elections.md")).expect("a page");
     let block = page.blocks().into_iter().filter(|it| it.language == "sh").nth(index);
-    let script = block.expect("a command").text.replace("2027-01-31T10:00:00.000Z", at);
+    let script = block.expect("a command").text.replace("2027-01-31T10:00:00Z", at);
+    let shipped = documents::root().join("docs/monitoring").display().to_string();
+    let script = script.replace("/usr/share/leasehold", &shipped);
     let output = Command::new("sh").args(["-ec", &script]).current_dir(cluster.path()).run();
     assert!(output.status.success(), "{}", output.text());
     lines(&output.text())
@@ -192,29 +194,36 @@ fn the_merged_record_is_what_the_clients_saw() {
 
     let asked = record.iter().find(|line| line["why"] == "CHG-host-c").expect("it is there");
     let at = record.iter().find(|line| line["token"] == asked["token"]).expect("its grant");
-    let mut hold = as_in_the_manual(&cluster, 1, at["timestamp"].as_str().expect("a time"));
-    hold.retain(|line| line["event"] != "held");
+    let hold = as_in_the_manual(&cluster, 1, at["timestamp"].as_str().expect("a time"));
     assert!(hold.iter().all(|line| line["holder"] == "trading/host-b"), "{hold:?}");
     let events: Vec<_> = hold.iter().map(|line| &line["event"]).collect();
     assert_eq!(events, ["granted", "release_requested", "ended"]);
 }
 
 #[test]
-fn a_new_prefix_records_the_present_holder() {
+fn a_gap_neither_hides_a_holder_nor_prolongs_one() {
     let _slot = beside_others();
-    let spec = Spec { nodes: 1, ..Spec::default() }.flag("snapshot-entries", 100);
-    let mut cluster = Cluster::start(spec).expect("a cluster");
-    let mut command = cluster.command_line().expect("it is built");
-    command.args(["lock", KEY, "--ttl=10m", "--label=host-a", "--", "sleep", "900"]);
-    let _holder = Process::spawn(command).expect("it starts");
-    until("it holds", || cluster.cli(&["get", KEY]).text().contains("host-a"));
-    let mut busy = Pipe::start(&cluster, &[1]);
-    for op in ["acquire", "release"].into_iter().cycle().take(400) {
-        busy.done(json!({ "op": op, "key": "other" }));
+    if !skip::installed(&["jq"]) {
+        return;
     }
-    cluster.terminate(1, PATIENCE).expect("it stops");
-    cluster.set_flag("audit-prefixes", Some(KEY));
-    cluster.spawn(1).expect("it starts");
-    let held = r#""event":"held","key":"trading/eu","holder":"host-a""#;
-    until("it is recorded", || cluster.log(1).contains(held));
+    let spec = Spec { nodes: 1, ..Spec::default() }.flag("snapshot-entries", 100);
+    let mut cluster = Cluster::start(spec.flag("audit-prefixes", KEY)).expect("a cluster");
+    let restart = |cluster: &mut Cluster, prefix| {
+        cluster.terminate(1, PATIENCE).expect("it stops");
+        cluster.set_flag("audit-prefixes", prefix);
+        cluster.revive(1).expect("it starts");
+    };
+    let [mut first, mut second] = ["host-a", "host-b"]
+        .map(|label| Pipe::with_options(&cluster, &[1], &["--ttl", "10m", "--label", label]));
+    first.done(json!({ "op": "acquire", "key": KEY }));
+    restart(&mut cluster, None);
+    first.done(json!({ "op": "release", "key": KEY }));
+    second.done(json!({ "op": "acquire", "key": KEY }));
+    for op in ["acquire", "release"].into_iter().cycle().take(400) {
+        first.done(json!({ "op": op, "key": "other" }));
+    }
+    restart(&mut cluster, Some(KEY));
+    until("it is recorded", || merged(&cluster).iter().any(|line| line["event"] == "held"));
+    let hold = as_in_the_manual(&cluster, 1, "2100-01-01T00:00:00Z");
+    assert_eq!(hold.iter().map(|line| &line["holder"]).collect::<Vec<_>>(), ["host-b"]);
 }

@@ -61,7 +61,7 @@ fn elections_and_groups_raise_their_alerts() {
     if !has_promtool() {
         return;
     }
-    let spec = Spec::default().flag("audit-prefixes", "trading/").flag("snapshot-entries", 100);
+    let spec = Spec::default().flag("audit-prefixes", "trading/");
     let mut cluster = Cluster::start(spec).expect("a cluster");
     let mut scrapes = Scrapes::default();
     await_metric(&cluster, "leasehold_audited_keys", 0);
@@ -114,11 +114,10 @@ fn elections_and_groups_raise_their_alerts() {
     scrapes.take(&cluster, 7 * MINUTE);
     assert_only(&scrapes, &[NO_LEADER, IDLE]);
 
-    // After snapshots and restarts, only Prometheus remembers the keys.
-    let mut busy = Pipe::start(&cluster, &[1, 2, 3]);
-    for op in ["acquire", "release"].into_iter().cycle().take(400) {
-        busy.done(json!({ "op": op, "key": "private" }));
-    }
+    // After a restart, only Prometheus remembers the keys.
     restart_nodes(&mut cluster, &mut scrapes, |it| it.check(&[(NO_LEADER, true), (IDLE, true)]));
     await_metric(&cluster, "leasehold_audited_keys", 0);
+    cluster.kill_all().expect("killed");
+    scrapes.take(&cluster, MINUTE);
+    assert_only(&scrapes, &[]);
 }
