@@ -213,8 +213,11 @@ fn a_gap_neither_hides_a_holder_nor_prolongs_one() {
         cluster.set_flag("audit-prefixes", prefix);
         cluster.revive(1).expect("it starts");
     };
-    let [mut first, mut second] = ["host-a", "host-b"]
-        .map(|label| Pipe::with_options(&cluster, &[1], &["--ttl", "10m", "--label", label]));
+    let [mut first, mut second] = ["host-a", "host-b"].map(|label| {
+        let mut command = cluster.command_line().expect("it is built");
+        command.args(["pipe", "--ttl", "10m", "--label", label]);
+        Pipe::spawn(command)
+    });
     first.done(json!({ "op": "acquire", "key": KEY }));
     restart(&mut cluster, None);
     first.done(json!({ "op": "release", "key": KEY }));
