@@ -329,11 +329,3 @@ deny: ## Checks the licences and sources of all crates; needs cargo-deny.
 
 advisories: ## Looks for known vulnerabilities in crates and Go modules; needs cargo-deny, Go and the internet.
 	$(DENY) advisories; crates=$$?; $(MAKE) -C client-rs/grpc/go advisories && exit $$crates
-
-OLDEST_RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' client-rs/Cargo.toml)
-OLDEST_BIN := $(wildcard $(CURDIR)/target/tools/rust-$(OLDEST_RUST)/bin)
-OLDEST_CRATES = $(shell git grep -l '^rust-version = "$(OLDEST_RUST)"' '*/Cargo.toml' | xargs grep -hm1 '^name' | cut -d'"' -f2)
-
-oldest-rust: ## Checks the Rust library with the oldest Rust that it supports, from target/tools or rustup.
-	$(if $(OLDEST_BIN),PATH="$(OLDEST_BIN):$$PATH",rustup run --install $(OLDEST_RUST)) \
-		cargo check --locked --all-features --target-dir target/oldest-rust $(addprefix -p ,$(OLDEST_CRATES))

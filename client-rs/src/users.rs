@@ -43,7 +43,7 @@ fn own_bit() -> u64 {
 fn take_bit() -> u64 {
     let lowest_free = |living: u64| !living & living.wrapping_add(1);
     let take = |living| (living != u64::MAX).then(|| living | lowest_free(living));
-    let taken = LIVING.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
+    let taken = LIVING.try_update(Ordering::SeqCst, Ordering::SeqCst, take);
     let bit = taken.map_or(UNKNOWN, lowest_free);
     OWN_BIT.set(Some(bit));
     // This registers the destructor.

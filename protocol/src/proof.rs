@@ -3,7 +3,7 @@
 //! The secret itself is never sent. The purpose prevents the use of a proof in another context; a
 //! nonce among the parts prevents its reuse.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use sha2::Sha256;
 
 /// A proof as it is sent.

@@ -45,7 +45,7 @@ pub(super) struct Ticket(pub(super) u64);
 pub(super) struct Line {
     /// Acquires that had their turn at this key, until they and their holds are over. One of several
     /// keys may still wait in the line of a later key.
-    pub(super) ahead: SmallVec<[OpId; 2]>,
+    pub(super) ahead: SmallVec<OpId, 2>,
     /// Acquires that wait for their turn.
     pub(super) waiting: BTreeMap<Ticket, OpId>,
     /// Those of `waiting` that need not be first, because they can enter a hold.
@@ -302,7 +302,7 @@ impl Core {
         {
             lease.remove_wanted(id, op);
         }
-        let mut moved = SmallVec::<[&Key; 2]>::new();
+        let mut moved = SmallVec::<&Key, 2>::new();
         for key in op.keys() {
             let lease = self.leases.get_mut(&op.lease);
             let entry = lease.map(|lease| lease.lines.entry(key.clone()));

@@ -364,7 +364,7 @@ fn unix_time(value: &DeValue<'_>) -> Option<i64> {
     // The parser has checked that the day exists.
     let midnight = rcgen::date_time_ymd(date.year.into(), date.month, date.day).unix_timestamp();
     let minutes = 60 * i64::from(time.hour) + i64::from(time.minute) - ahead;
-    Some(midnight + 60 * minutes + i64::from(time.second))
+    Some(midnight + 60 * minutes + i64::from(time.second.unwrap_or(0)))
 }
 
 /// The hashes of an identity's tokens: one, or two while one replaces the other.

@@ -121,14 +121,14 @@ impl Allowance {
     pub(super) fn take(&self, count: u64) -> bool {
         let less = |left: u64| left.checked_sub(count * REFILLS);
         self.rate == u32::MAX
-            || self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+            || self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     /// Adds what this many times `REFILL_MS` are worth. At most a second's requests can be saved up.
     pub(super) fn refill(&self, times: u64) {
         let rate = u64::from(self.rate);
         let more = |left: u64| Some((left + rate * times.min(REFILLS)).min(rate * REFILLS));
-        let _always = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let _always = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 }
 

@@ -24,6 +24,10 @@ use super::*;
 const SECRET: Secret = Secret([7; 16]);
 const TOKEN: &str = "an access token of more than 32 bytes";
 
+fn token_hash() -> String {
+    data_encoding::HEXLOWER.encode(&sha2::Sha256::digest(TOKEN))
+}
+
 fn file(text: &str) -> Permissions {
     parse(text).unwrap_or_else(|problems| panic!("{problems:?}"))
 }
@@ -325,7 +329,7 @@ fn allowances_are_refilled_once_in_each_period_however_many_cores_ask_for_it() {
 fn watches_of_all_connections_of_an_identity_count_together() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("permissions.toml");
-    let token = format!("token-sha256 = \"{:x}\"", sha2::Sha256::digest(TOKEN));
+    let token = format!("token-sha256 = \"{}\"", token_hash());
     std::fs::write(&path, format!("[a]\nread = [\"*\"]\nwatches = 2\n{token}")).expect("written");
     let access = Access::open(Some(&path)).expect("a right file");
     let connect = || access.identify(&local(), TOKEN.as_bytes()).expect("known").expect("asked");
@@ -363,7 +367,7 @@ fn a_new_rate_also_limits_the_releases_of_present_connections() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("permissions.toml");
     let write = |rate: &str| {
-        let token = format!("{:x}", sha2::Sha256::digest(TOKEN));
+        let token = token_hash();
         std::fs::write(&path, format!("[a]\ntoken-sha256 = \"{token}\"\n{rate}")).expect("written");
     };
     write("");
@@ -560,7 +564,7 @@ fn a_credential_is_one_token_or_one_name() {
 #[test]
 fn a_token_is_found_by_its_hash_and_never_shown() {
     // CVE-2019-8336: the placeholder of a redacted token was a valid token.
-    let hash = format!("{:x}", sha2::Sha256::digest(TOKEN));
+    let hash = token_hash();
     let permissions = file(&format!("[ci]\nlock = [\"ci/*\"]\ntoken-sha256 = \"{hash}\""));
     let credential = |token: &str| Credential::of(&local(), token.as_bytes()).expect("long enough");
     let found = permissions.identity(&credential(TOKEN)).expect("known");

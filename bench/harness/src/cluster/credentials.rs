@@ -76,5 +76,5 @@ pub(super) fn write_permissions(dir: &Path, text: &str) -> io::Result<()> {
 
 /// What a permissions file says of an access token.
 pub fn token_hash(token: &str) -> String {
-    format!("{:x}", Sha256::digest(token))
+    data_encoding::HEXLOWER.encode(&Sha256::digest(token))
 }
