@@ -105,7 +105,7 @@ def python_tool(files: list[Path], *command: str) -> bool:
 
 def ruff(files: list[Path]) -> bool:
     """Checks ruff's default rules."""
-    return python_tool(files, "ruff", "check", "--no-cache", "--line-length=100")
+    return python_tool(files, "ruff", "check", "--no-cache", "--line-length=100", "--target-version=py315")
 
 
 def mypy(files: list[Path]) -> bool:

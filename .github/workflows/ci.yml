@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ matrix.stage == 'extended' && 360 || 90 }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests use io_uring, namespaces and loop devices, and expect orphans to be reaped.
       options: --privileged --init
       # The tests keep containers in /tmp, which does not work on the overlay of Docker's own files.
@@ -38,12 +38,10 @@ jobs:
         with:
           fetch-depth: 0 # the linters and the upgrade tests read earlier releases
           persist-credentials: false
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 22
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - run: .ci/toolchains /opt/toolchains && echo /opt/toolchains/bin >>"$GITHUB_PATH"
       - uses: actions/cache@v5
         with:
           path: |

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests use io_uring, namespaces and containers, and expect orphans to be reaped.
       options: --privileged --init
       # The tests keep containers in /tmp, which does not work on the overlay of Docker's own files.
@@ -29,12 +29,10 @@ jobs:
           persist-credentials: false
       - run: git config --system --add safe.directory '*'
       - run: .ci/release notes "$GITHUB_REF_NAME"
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 22
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - run: .ci/toolchains /opt/toolchains && echo /opt/toolchains/bin >>"$GITHUB_PATH"
       - run: .ci/release build
       - uses: actions/upload-artifact@v5
         with:

@@ -40,8 +40,8 @@ done
 
 # The module is made here, so that the repository pins none of etcd's dependencies.
 mkdir -p "$dir/go-source" && cp go/*.go "$dir/go-source" && cd "$dir/go-source"
-[ -e go.mod ] || printf 'module interfaces\ngo 1.26\nrequire leasehold v0.0.0\nreplace leasehold => "%s"\n' "$root/client-rs/grpc/go" >go.mod
-go mod edit -require go.etcd.io/etcd/client/v3@v3.7.4
+[ -e go.mod ] || printf 'module interfaces\ngo 1.27\nrequire leasehold v0.0.0\nreplace leasehold => "%s"\n' "$root/client-rs/grpc/go" >go.mod
+go mod edit -require go.etcd.io/etcd/client/v3@v3.7.5
 CGO_ENABLED=0 go build -mod=mod
 launcher go "$PWD/interfaces" leasehold
 launcher etcd-go "$PWD/interfaces" etcd

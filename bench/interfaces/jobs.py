@@ -1,7 +1,5 @@
 """Reads the jobs of `bench interfaces`, and runs their tasks. See bench/src/interfaces/job.rs."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

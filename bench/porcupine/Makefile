@@ -1,5 +1,4 @@
-# Uses the Go in target/tools, or else the one on the PATH.
-GO ?= $(or $(wildcard $(abspath ../../target/tools/go/bin/go)),go)
+GO ?= go
 export CGO_ENABLED := 0
 
 .PHONY: lint

@@ -11,7 +11,7 @@ import (
 // history parses calls such as "grant 7 10-20; release 7 30-?" on one key.
 func history(text string) []call {
 	var calls []call
-	for _, item := range strings.Split(strings.ReplaceAll(text, "?", fmt.Sprint(int64(never))), ";") {
+	for item := range strings.SplitSeq(strings.ReplaceAll(text, "?", fmt.Sprint(int64(never))), ";") {
 		c := call{Language: "Go", Key: "k"}
 		if _, err := fmt.Sscanf(item, "%s %d %d-%d", &c.Kind, &c.Token, &c.Start, &c.End); err != nil {
 			panic(fmt.Errorf("%q: %w", item, err))

@@ -106,7 +106,7 @@ fn main() {
     output(make.arg(format!("DESTDIR={}", root.display())));
     for name in ["kept", "hot"] {
         let mut cc = Command::new("cc");
-        cc.args(["-O2", "-std=c11", "-D_GNU_SOURCE", "-pthread", "-o"]).arg(root.join(name));
+        cc.args(["-O2", "-std=c23", "-D_GNU_SOURCE", "-pthread", "-o"]).arg(root.join(name));
         cc.arg(package.join(format!("benches/{name}.c"))).arg("-I").arg(root.join("include"));
         output(cc.arg("-L").arg(root.join("lib")).arg("-lleasehold"));
     }

@@ -1,5 +1,4 @@
-# Runs Maven for the Java library. Needs Maven, a C compiler, and JDK 17 or newer: in target/tools/jdk, in
-# JAVA_HOME or on the PATH.
+# Runs Maven for the Java library. Needs Maven 3.10, a C compiler, and JDK 25 or newer in JAVA_HOME or on the PATH.
 #
 #   make jar    builds OUT/leasehold.jar, with the C library inside
 #   make dist   builds the jar, sources, Javadoc and POM into OUT, under the names that Maven expects, and
@@ -19,9 +18,9 @@ CARGO_TARGET_DIR ?= $(ROOT)/target
 OUT ?= $(CARGO_TARGET_DIR)/java
 REPOSITORY ?= $(OUT)/maven
 PROGRAMS ?= $(CARGO_TARGET_DIR)/debug
-JDK ?= $(or $(wildcard $(ROOT)/target/tools/jdk),$(JAVA_HOME))
+JDK ?= $(JAVA_HOME)
 
-RELEASE := 17
+RELEASE := 25
 JAVAC := "$(if $(JDK),$(JDK)/bin/)javac" --release $(RELEASE)
 PACKED = $(or $(LIBRARY),$(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/libleasehold_c.so)
 # Begins a recipe. Each build has its own directory, so that several can run at once.

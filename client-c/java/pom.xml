@@ -8,7 +8,7 @@
   <packaging>jar</packaging>
 
   <name>Leasehold</name>
-  <description>Client of Leasehold, a distributed lock service. Needs Linux and Java 17 or newer.</description>
+  <description>Client of Leasehold, a distributed lock service. Needs Linux and Java 25 or newer.</description>
 
   <licenses>
     <license>
@@ -20,7 +20,7 @@
   </licenses>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- The time of all files in a jar, so that equal builds are equal files. -->
     <project.build.outputTimestamp>2000-01-01T00:00:00Z</project.build.outputTimestamp>
@@ -32,7 +32,6 @@
     <programs>${root}/target/debug</programs>
     <!-- A further file for META-INF. -->
     <notices>none</notices>
-    <javadocOptions/>
     <cc>cc</cc>
     <cflags>-O2</cflags>
   </properties>
@@ -41,7 +40,7 @@
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.14.4</version>
+      <version>6.1.3</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -62,11 +61,11 @@
     <plugins>
       <plugin>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.1</version>
+        <version>3.16.0</version>
         <configuration>
           <parameters>true</parameters>
         </configuration>
@@ -85,7 +84,7 @@
       </plugin>
       <plugin>
         <artifactId>maven-antrun-plugin</artifactId>
-        <version>3.1.0</version>
+        <version>3.2.0</version>
         <executions>
           <execution>
             <id>native</id>
@@ -102,9 +101,10 @@
                 <copy file="${library}" tofile="${native}/libleasehold.so" overwrite="true"/>
                 <copy file="${notices}" todir="${project.build.outputDirectory}/META-INF"
                       failonerror="false" quiet="true"/>
-                <!-- Without libc, the shim demands no version of glibc, and uses the JVM's. -->
+                <!-- Without libc, the shim demands no version of glibc, and uses the JVM's.
+                     Debian's cross compilers know C23 only as C2x. -->
                 <exec executable="${cc}" dir="${project.basedir}" failonerror="true">
-                  <arg line="${cflags} -std=gnu11 -shared -fPIC -nostdlib -s -Wl,-z,noexecstack"/>
+                  <arg line="${cflags} -std=gnu2x -shared -fPIC -nostdlib -s -Wl,-z,noexecstack"/>
                   <arg value="-I../include"/>
                   <arg value="-I${java.home}/include"/>
                   <arg value="-I${java.home}/include/linux"/>
@@ -118,17 +118,17 @@
       </plugin>
       <plugin>
         <artifactId>maven-jar-plugin</artifactId>
-        <version>3.4.2</version>
+        <version>3.5.1</version>
       </plugin>
       <plugin>
         <artifactId>maven-install-plugin</artifactId>
-        <version>3.1.4</version>
+        <version>3.2.0</version>
       </plugin>
 
       <!-- All tests need the jar and a node, so they run in `mvn verify`. -->
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.4</version>
+        <version>3.7.0</version>
         <executions>
           <execution>
             <id>default-test</id>
@@ -138,7 +138,7 @@
       </plugin>
       <plugin>
         <artifactId>maven-shade-plugin</artifactId>
-        <version>3.6.1</version>
+        <version>3.6.2</version>
         <executions>
           <execution>
             <id>relocate-for-tests</id>
@@ -160,7 +160,7 @@
       </plugin>
       <plugin>
         <artifactId>maven-failsafe-plugin</artifactId>
-        <version>3.5.4</version>
+        <version>3.7.0</version>
         <executions>
           <execution>
             <goals>
@@ -246,7 +246,7 @@
           </plugin>
           <plugin>
             <artifactId>maven-source-plugin</artifactId>
-            <version>3.3.1</version>
+            <version>3.5.0</version>
             <executions>
               <execution>
                 <goals>
@@ -257,7 +257,7 @@
           </plugin>
           <plugin>
             <artifactId>maven-javadoc-plugin</artifactId>
-            <version>3.11.3</version>
+            <version>3.12.0</version>
             <executions>
               <execution>
                 <goals>
@@ -269,22 +269,12 @@
               <locale>en</locale>
               <doclint>none</doclint>
               <bottom>Leasehold ${project.version}</bottom>
-              <additionalOptions>${javadocOptions}</additionalOptions>
+              <!-- The fonts would add 4 MB. -->
+              <additionalOptions>--no-fonts</additionalOptions>
             </configuration>
           </plugin>
         </plugins>
       </build>
-    </profile>
-
-    <profile>
-      <!-- These JDKs would add 4 MB of fonts to the Javadoc. -->
-      <id>no-fonts</id>
-      <activation>
-        <jdk>[23,)</jdk>
-      </activation>
-      <properties>
-        <javadocOptions>--no-fonts</javadocOptions>
-      </properties>
     </profile>
   </profiles>
 </project>

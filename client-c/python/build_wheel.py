@@ -28,7 +28,7 @@ Name: leasehold
 Version: {version}
 Summary: Client of Leasehold, a distributed lock service: leases, fencing tokens, elections
 License: MIT OR Apache-2.0
-Requires-Python: >=3.9
+Requires-Python: >=3.15
 Description-Content-Type: text/markdown
 
 {readme}"""

@@ -174,7 +174,7 @@ packages() {
 # The other machine only leaves its libraries for the jar, which this one then builds.
 jars() {
     if ! make -s -C client-c/java jdk 2>/dev/null; then
-        echo 'The Java library was left out. To build it, install Maven and JDK 17 or newer, and set JAVA_HOME.' >&2
+        echo 'The Java library was left out. To build it, install Maven and JDK 25 or newer, and set JAVA_HOME.' >&2
         return
     fi
     local shim=$stage/built/libleasehold_jni.so

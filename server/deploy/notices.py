@@ -4,8 +4,6 @@
 Usage: notices.py MACHINE[,MACHINE] PACKAGE...
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

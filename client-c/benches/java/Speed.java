@@ -12,7 +12,7 @@ final class Speed {
 
     public static void main(String[] args) throws Exception {
         boolean timesProgress = args[1].equals("progress");
-        ThreadFactory threads = args[2].equals("virtual") ? virtualThreads() : Thread::new;
+        ThreadFactory threads = args[2].equals("virtual") ? Thread.ofVirtual().factory() : Thread::new;
         try (var client = Client.connect(args[0])) {
             while (System.in.read() >= 0) {
                 var round = new FutureTask<>(() -> timesProgress ? progress(client, CALLS) : check(client, CALLS));
@@ -42,12 +42,5 @@ final class Speed {
             }
             return (double) (System.nanoTime() - before) / count;
         }
-    }
-
-    /** Needs Java 21, but compiles for Java 17. */
-    private static ThreadFactory virtualThreads() throws ReflectiveOperationException {
-        Object builder = Thread.class.getMethod("ofVirtual").invoke(null);
-        return (ThreadFactory) Class.forName("java.lang.Thread$Builder").getMethod("factory")
-                .invoke(builder);
     }
 }

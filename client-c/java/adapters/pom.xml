@@ -27,18 +27,17 @@
   </modules>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <project.build.outputTimestamp>2000-01-01T00:00:00Z</project.build.outputTimestamp>
 
-    <shedlock.version>7.10.1</shedlock.version>
-    <spring-boot.version>4.2.0</spring-boot.version>
-    <spring-integration.version>7.2.0</spring-integration.version>
+    <shedlock.version>7.12.0</shedlock.version>
+    <spring-boot.version>4.2.1</spring-boot.version>
+    <spring-integration.version>7.2.1</spring-integration.version>
 
     <!-- As seen from a module. -->
     <root>${project.basedir}/../../../..</root>
     <output>${root}/target/java/build</output>
-    <javadocOptions/>
   </properties>
 
   <build>
@@ -58,22 +57,22 @@
       <plugins>
         <plugin>
           <artifactId>maven-resources-plugin</artifactId>
-          <version>3.3.1</version>
+          <version>3.5.0</version>
         </plugin>
         <plugin>
           <artifactId>maven-compiler-plugin</artifactId>
-          <version>3.14.1</version>
+          <version>3.16.0</version>
           <configuration>
             <parameters>true</parameters>
           </configuration>
         </plugin>
         <plugin>
           <artifactId>maven-surefire-plugin</artifactId>
-          <version>3.5.4</version>
+          <version>3.7.0</version>
         </plugin>
         <plugin>
           <artifactId>maven-jar-plugin</artifactId>
-          <version>3.4.2</version>
+          <version>3.5.1</version>
           <configuration>
             <archive>
               <manifestEntries>
@@ -112,7 +111,7 @@
         <plugins>
           <plugin>
             <artifactId>maven-source-plugin</artifactId>
-            <version>3.3.1</version>
+            <version>3.5.0</version>
             <executions>
               <execution>
                 <goals>
@@ -123,7 +122,7 @@
           </plugin>
           <plugin>
             <artifactId>maven-javadoc-plugin</artifactId>
-            <version>3.11.3</version>
+            <version>3.12.0</version>
             <executions>
               <execution>
                 <goals>
@@ -136,22 +135,12 @@
               <doclint>none</doclint>
               <detectOfflineLinks>false</detectOfflineLinks>
               <bottom>Leasehold ${project.version}</bottom>
-              <additionalOptions>${javadocOptions}</additionalOptions>
+              <!-- The fonts would add 4 MB. -->
+              <additionalOptions>--no-fonts</additionalOptions>
             </configuration>
           </plugin>
         </plugins>
       </build>
-    </profile>
-
-    <profile>
-      <!-- These JDKs would add 4 MB of fonts to the Javadoc. -->
-      <id>no-fonts</id>
-      <activation>
-        <jdk>[23,)</jdk>
-      </activation>
-      <properties>
-        <javadocOptions>--no-fonts</javadocOptions>
-      </properties>
     </profile>
   </profiles>
 </project>

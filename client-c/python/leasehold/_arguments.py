@@ -5,12 +5,10 @@ from __future__ import annotations
 import math
 import os
 import threading
-from typing import Union
 
 from ._errors import InvalidArgument
 
-# `X | Y` cannot be evaluated before Python 3.10.
-File = Union[str, "os.PathLike[str]", None]
+type File = str | os.PathLike[str] | None
 
 BAD_ARGUMENT = 600
 _PERMITS_MAX = 1024

@@ -3,8 +3,6 @@
 Only a task can be cancelled. So a block must stay with the task that has entered it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from types import FrameType
@@ -56,8 +54,7 @@ def _refusal(key: str, reason: str) -> RuntimeError:
 class Block:
     """Belongs to the task that has entered it.
 
-    As in `asyncio.timeout`, a cancellation by somebody else stays one. Before Python 3.11 a task
-    cannot tell two cancellations apart; then the loss of the lock is reported.
+    As in `asyncio.timeout`, a cancellation by somebody else stays one.
     """
 
     def __init__(self, key: str) -> None:
@@ -65,7 +62,7 @@ class Block:
         task = asyncio.current_task()
         assert task is not None, "only a task can await a lock"
         self._task = task
-        self._cancelling = getattr(self._task, "cancelling", lambda: 0)()
+        self._cancelling = task.cancelling()
         self._was_cancelled = False
         self._task.add_done_callback(self._report_escape)
 
@@ -84,7 +81,7 @@ class Block:
         self._task.remove_done_callback(self._report_escape)
         if not self._was_cancelled:
             return False
-        others = getattr(self._task, "uncancel", lambda: 0)()
+        others = self._task.uncancel()
         return others <= self._cancelling and isinstance(error, asyncio.CancelledError)
 
     def _report_escape(self, _task: asyncio.Task[Any]) -> None:

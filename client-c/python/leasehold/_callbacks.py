@@ -1,25 +1,15 @@
 """Runs the program's callbacks. One that cannot run is refused, and never dropped silently."""
 
-from __future__ import annotations
-
+import annotationlib
 import asyncio
 import contextlib
 import functools
 import inspect
-import sys
 import threading
 import types
 from collections.abc import Callable
-from typing import Any
 
 Callback = Callable[..., object]
-
-# From Python 3.14 on, a signature would evaluate annotations, whose names may exist only for a type checker.
-_UNEVALUATED: dict[str, Any] = {}
-if sys.version_info >= (3, 14):
-    import annotationlib
-
-    _UNEVALUATED["annotation_format"] = annotationlib.Format.STRING
 
 # An event loop does not keep its tasks alive.
 _tasks: set[asyncio.Task[object]] = set()
@@ -53,7 +43,9 @@ def check_parameters(name: str, callback: Callback | None, *arguments: str) -> N
         return
     try:
         # A decorator may supply further arguments.
-        signature = inspect.signature(callback, follow_wrapped=False, **_UNEVALUATED)
+        # Annotations stay text, because their names may exist only for a type checker.
+        as_text = annotationlib.Format.STRING
+        signature = inspect.signature(callback, follow_wrapped=False, annotation_format=as_text)
     except (TypeError, ValueError):
         return  # Some built-in functions do not tell.
     try:

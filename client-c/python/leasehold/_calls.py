@@ -3,26 +3,22 @@
 A thread waits for the answer in C, and an event loop waits for its event. Only gevent needs a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from . import _library, _waiting
 from ._errors import Error
 from ._events import Dispatcher, on_loop
 from ._keys import Key, keys_of
 
-Result = TypeVar("Result")
-
 _DEADLINE, _PENDING = 408, 605
 _Answer = ctypes.POINTER(_library.AnswerReport)
 
 
-class Call(Generic[Result]):
+class Call[Result]:
     """A request that is not sent yet. If its caller stops waiting, it goes on.
 
     begin: a function of `_library`, whose first arguments follow

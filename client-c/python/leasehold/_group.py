@@ -1,7 +1,5 @@
 """Partition groups: a thread or a task for each partition that this worker gets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

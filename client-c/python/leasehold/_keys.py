@@ -1,7 +1,5 @@
 """What `Client.get` and `Client.list` return."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

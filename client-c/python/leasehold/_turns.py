@@ -3,8 +3,6 @@
 It has no mutex, which Ctrl-C or a fork could leave locked: each change is one operation on a list.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes
@@ -70,14 +68,9 @@ class Turn:
             return
         loop, woken = asyncio.get_running_loop(), asyncio.Event()
         with self._waiting(on_loop(loop, woken.set, self.leave)) as seconds:
-            # Before Python 3.12, `wait_for` can swallow a cancellation.
-            timer = None if seconds is None else loop.call_later(seconds, woken.set)
-            try:
-                if not self.is_first():
-                    await woken.wait()
-            finally:
-                if timer is not None:
-                    timer.cancel()
+            if not self.is_first():
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(woken.wait(), seconds)
 
     def is_first(self) -> bool:
         """Whether the object is this caller's."""

@@ -1,7 +1,5 @@
 """Who relies on a granted lock. A close frees it only if nobody but its own caller does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

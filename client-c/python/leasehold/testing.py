@@ -1,11 +1,10 @@
 """A throw-away node for the tests of your own program. With pytest, use the fixture `leasehold_node`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess
 import threading
+from typing import Self
 
 from . import _arguments
 from ._client import Client, connect
@@ -76,7 +75,7 @@ class TestNode:
             if self._is_paused:
                 self.resume()  # The clients would wait for it.
 
-    def __enter__(self) -> TestNode:  # noqa: PYI034 (`Self` needs Python 3.11)
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -5,7 +5,6 @@ import contextlib
 import gc
 import os
 import queue
-import sys
 import threading
 import unittest
 from unittest import mock
@@ -71,9 +70,8 @@ class Losses(unittest.IsolatedAsyncioTestCase):
             async with lock:
                 yield
 
-        expected = leasehold.LockLost if sys.version_info >= (3, 12) else RuntimeError
         for wrap in (lambda lock: lock, wrapped):
-            with self.assertRaises(expected):
+            with self.assertRaises(leasehold.LockLost):
                 async with contextlib.AsyncExitStack() as stack:
                     entering = stack.enter_async_context(wrap(self.client.lock("job")))
                     await asyncio.wait_for(entering, PATIENCE)
@@ -99,10 +97,8 @@ class Losses(unittest.IsolatedAsyncioTestCase):
         self.assertFalse(is_held(self.client, "job"))
 
     async def test_the_annotations_of_a_callback_are_not_evaluated(self):
-        # Only from Python 3.14 on may they name what does not exist.
-        annotation = "Missing" if sys.version_info >= (3, 14) else "'Missing'"
         names = {}
-        exec(f"def step_down(lock: {annotation}): pass", names)  # noqa: S102
+        exec("def step_down(lock: Missing): pass", names)  # noqa: S102
         self.assertEqual(self.client.lock("job", on_lost=names["step_down"]).key, "job")
 
     async def test_callbacks_may_be_coroutines(self):

@@ -21,7 +21,7 @@ final class Driver {
     private static final Map<Class<?>, String> CLASSES = Map.of(
             LockLostException.class, "lost", ClosedException.class, "closed",
             TimedOutException.class, "taken", UnavailableException.class, "away");
-    private static final ThreadFactory VIRTUAL = virtualThreadsIfAny();
+    private static final ThreadFactory VIRTUAL = Thread.ofVirtual().factory();
 
     private record Request(String id, String verb, String target, Map<String, String> options) {
         static Request parse(String line) {
@@ -53,16 +53,6 @@ final class Driver {
         var input = new BufferedReader(new InputStreamReader(System.in));
         input.lines().map(Request::parse).forEach(new Driver()::start);
         System.exit(0);
-    }
-
-    private static ThreadFactory virtualThreadsIfAny() {
-        try {
-            Object builder = Thread.class.getMethod("ofVirtual").invoke(null);
-            var factory = Class.forName("java.lang.Thread$Builder").getMethod("factory");
-            return (ThreadFactory) factory.invoke(builder);
-        } catch (ReflectiveOperationException e) {
-            return Thread::new;
-        }
     }
 
     private void start(Request request) {

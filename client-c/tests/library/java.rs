@@ -32,33 +32,29 @@ pub(crate) fn maven_turn() -> MutexGuard<'static, ()> {
     MAVEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn run_junit(target: &str, release: u32) {
-    let Some(home) = java::installed().then(|| java::home(release)).flatten() else { return };
+fn run_junit(target: &str) {
+    if !java::installed() {
+        return;
+    }
     java::jar();
     let _turn = maven_turn();
     let _slot = beside_others();
     let server = binary("leaseholdd").expect("it is built");
-    let mut make = java::make(target, empty_dir(&format!("{target}-{release}")).as_ref());
+    let mut make = java::make(target, empty_dir(target).as_ref());
     make.arg(format!("PROGRAMS={}", server.parent().expect("it is a file").display()));
-    run(make.arg(format!("JDK={}", home.display())));
+    run(&mut make);
 }
 
 #[test]
 #[ignore = "external"]
-fn junit_tests_pass_on_the_oldest_jdk() {
-    run_junit("test", java::RELEASE);
-}
-
-#[test]
-#[ignore = "extended"]
-fn junit_tests_pass_on_the_newest_jdk() {
-    run_junit("test", 25);
+fn junit_tests_pass() {
+    run_junit("test");
 }
 
 #[test]
 #[ignore = "external"]
 fn the_adapters_work_in_spring_boot() {
-    run_junit("test-adapters", java::RELEASE);
+    run_junit("test-adapters");
 }
 
 #[test]

@@ -19,12 +19,14 @@ fn the_example_depends_on_this_version() {
 #[test]
 #[ignore = "extended"]
 fn each_record_is_written_once_and_in_order() {
-    let Some(home) = java::installed().then(|| java::home(java::RELEASE)).flatten() else { return };
+    if !java::installed() {
+        return;
+    }
     let (jar, output) = (java::jar(), empty_dir("kafka"));
     let server = binary("leaseholdd").expect("it is built");
     let maven = |arguments: &[&str]| {
         let mut maven = Command::new("mvn");
-        maven.current_dir(package_dir().join("java/kafka")).env("JAVA_HOME", &home);
+        maven.current_dir(package_dir().join("java/kafka"));
         maven.env("MAVEN_OPTS", "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC");
         maven.args(["--batch-mode", "--no-transfer-progress", "-Ptest"]).args(arguments);
         maven.arg(format!("-Djar={}", jar.display())).arg(format!("-Doutput={output}"));

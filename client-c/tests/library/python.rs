@@ -4,7 +4,6 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::command::Printed as _;
@@ -13,18 +12,20 @@ use leasehold_harness::skip;
 
 use crate::support::{command, is_installed, package_dir, run, run_to_end, work_dir};
 
-/// Installs the package as its README says, and returns the interpreter that has it.
-fn interpreter(name: &str) -> Option<PathBuf> {
-    // The installations share the package's build directory.
-    static TURN: Mutex<()> = Mutex::new(());
-    let python = package_dir().join("../target/tools").join(name).join("bin/python");
+/// Returns the interpreter that has pytest and gevent, or reports the calling test as skipped.
+fn python_with_tools() -> Option<PathBuf> {
+    let python = package_dir().join("../target/tools/python/bin/python");
     if !python.exists() {
-        skip::missing(&format!("{name}, which .ci/install installs"));
+        skip::missing("pytest and gevent, which .ci/install installs");
         return None;
     }
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let environment = work_dir().join(name);
-    run(Command::new(python).args(["-m", "venv", "--clear"]).arg(&environment));
+    Some(python)
+}
+
+/// Installs the package as its README says, and returns the interpreter that has it.
+fn install_package() -> PathBuf {
+    let environment = work_dir().join("python");
+    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&environment));
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("target/tmp");
     let mut pip = Command::new(environment.join("bin/pip"));
     pip.args(["install", "--no-index", "--disable-pip-version-check"]);
@@ -35,7 +36,7 @@ fn interpreter(name: &str) -> Option<PathBuf> {
     pip.env("CARGO", "true");
     tool("libleasehold_c.so").expect("it is built");
     run(&mut pip);
-    Some(environment.join("bin/python"))
+    environment.join("bin/python")
 }
 
 fn node_pids(cluster: &Cluster) -> String {
@@ -45,17 +46,11 @@ fn node_pids(cluster: &Cluster) -> String {
 
 #[test]
 #[ignore = "external"]
-fn python_programs_use_the_package_on_the_oldest_python() {
-    let Some(python) = interpreter("python-oldest") else { return };
+fn python_programs_use_the_package() {
+    let Some(with_tools) = python_with_tools() else { return };
+    let python = install_package();
     run_the_packages_tests(&python);
-}
-
-#[test]
-#[ignore = "external"]
-fn python_programs_use_the_package_on_the_newest_python() {
-    let Some(python) = interpreter("python-newest") else { return };
-    run_the_packages_tests(&python);
-    run_the_manuals_test(&python);
+    run_the_manuals_test(&python, &with_tools);
 }
 
 fn run_the_packages_tests(python: &Path) {
@@ -80,7 +75,7 @@ fn run_the_packages_tests(python: &Path) {
 }
 
 /// Pytest must find the fixture through the installed package.
-fn run_the_manuals_test(python: &Path) {
+fn run_the_manuals_test(python: &Path, with_tools: &Path) {
     const SITE: &str = "import site; print(site.getsitepackages()[0])";
     let page = include_str!("../../../docs/use/testing.md");
     let block = page.split("```").find_map(|part| part.strip_prefix("python\n"));
@@ -88,18 +83,16 @@ fn run_the_manuals_test(python: &Path) {
     fs::write(&file, block.expect("the page has one")).expect("writable");
     let mut pytest = Command::new(python);
     pytest.args(["-B", "-m", "pytest", "-q", "-p", "no:cacheprovider"]).arg(file);
-    // The environment's interpreter is a link to the one that has pytest.
-    let packages =
-        run(Command::new(fs::canonicalize(python).expect("it exists")).args(["-c", SITE]));
+    let packages = run(Command::new(with_tools).args(["-c", SITE]));
     pytest
         .env("PYTHONPATH", packages.stdout().trim())
         .env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
     run_to_end(pytest);
 }
 
-/// Returns a command for Debian's interpreter, which finds the package in the repository.
-fn system_python() -> Command {
-    let mut python = command(Path::new("/usr/bin/python3"));
+/// Returns a command for an interpreter, which finds the package in the repository.
+fn uninstalled(python: impl AsRef<Path>) -> Command {
+    let mut python = command(python.as_ref());
     python.arg("-B").env("PYTHONPATH", package_dir().join("python"));
     python
 }
@@ -107,13 +100,11 @@ fn system_python() -> Command {
 #[test]
 #[ignore = "external"]
 fn python_programs_run_under_gevent() {
-    if !system_python().args(["-c", "import gevent"]).output().is_ok_and(|it| it.status.success()) {
-        return skip::missing("Python's module gevent (python3-gevent in Debian)");
-    }
+    let Some(with_tools) = python_with_tools() else { return };
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     for order in ["early", "late"] {
-        let mut python = system_python();
+        let mut python = uninstalled(&with_tools);
         python.arg(package_dir().join("python/tests/with_gevent.py")).arg(order);
         python.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
         python.env("LEASEHOLD_NODE_PIDS", node_pids(&cluster));
@@ -134,7 +125,7 @@ fn slow_python_programs_share_a_quota_of_two_sessions() {
     let cluster = Cluster::start(spec).expect("it starts");
     let token = cluster.path().join("token");
     fs::write(&token, TOKEN).expect("written");
-    let mut python = system_python();
+    let mut python = uninstalled("python3");
     python.arg(package_dir().join("python/tests/with_quota.py"));
     python.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
     python.env("LEASEHOLD_ACCESS_TOKEN_FILE", token);
@@ -170,7 +161,7 @@ lock(address, **files)
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default().secure().expect("keys")).expect("it starts");
     let command_line = cluster.command_line().expect("it is built");
-    let mut python = system_python();
+    let mut python = uninstalled("python3");
     python.envs(command_line.get_envs().filter_map(|(name, value)| Some((name, value?))));
     python.args(["-c", PROGRAM]).arg(cluster.path());
     run_to_end(python);

@@ -84,8 +84,8 @@ pub(crate) fn pkg_config(arguments: &[&str]) -> Vec<String> {
 /// A compiler that treats every warning as an error.
 pub(crate) fn compiler(build: Build) -> Command {
     let (program, language) = match build {
-        Build::CShared => ("gcc", ["-x", "c", "-std=c11"]),
-        Build::CppStatic => ("g++", ["-x", "c++", "-std=c++17"]),
+        Build::CShared => ("gcc", ["-x", "c", "-std=c23"]),
+        Build::CppStatic => ("g++", ["-x", "c++", "-std=c++23"]),
     };
     let mut command = Command::new(program);
     command.args(["-D_GNU_SOURCE", "-g", "-Wall", "-Wextra", "-pedantic", "-Werror", "-pthread"]);

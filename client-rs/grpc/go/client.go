@@ -190,11 +190,9 @@ func (c *Client) beginTask() bool {
 
 // spawn runs f as a task. The caller must be one.
 func (c *Client) spawn(f func()) {
-	c.tasks.Add(1)
-	go func() {
-		defer c.tasks.Done()
+	c.tasks.Go(func() {
 		f()
-	}()
+	})
 }
 
 // String returns the client's label and gateways.

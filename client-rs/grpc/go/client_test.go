@@ -48,7 +48,7 @@ func TestSlowRenewalStillCounts(t *testing.T) {
 	f.advance(validFor / 2)
 	slow := f.next("Renew")
 	f.advance(2 * time.Second)
-	for i := 0; i < 3; i++ { // each attempt follows a fifteenth of the TTL after the last
+	for range 3 { // each attempt follows a fifteenth of the TTL after the last
 		f.next("Renew")
 	}
 	slow.reply(renewed)

@@ -86,7 +86,7 @@ func newFake(t *testing.T, gateways int, changes ...func(*Config)) *fake {
 		f.calls[string(methods.Get(i).Name())] = make(chan *call)
 	}
 	config := Config{TTL: 10 * time.Second}
-	for i := 0; i < gateways; i++ {
+	for i := range gateways {
 		listener := Must(net.Listen("tcp", "127.0.0.1:0"))
 		server := grpc.NewServer(grpc.UnknownServiceHandler(f.handler(i)))
 		go server.Serve(listener)

@@ -119,7 +119,7 @@ func TestLossNamesTheLastRefusal(t *testing.T) {
 	f := newFake(t, 1)
 	lock := f.hold()
 	f.advance(validFor / 2)
-	for i := 0; i < 3; i++ {
+	for range 3 {
 		f.next("Renew").refuse(codes.Unauthenticated, "identity_refused")
 	}
 	Is(t, lock.Err(), nil)
@@ -193,7 +193,6 @@ func TestReleaseReportsALossUnlessItMayHaveCausedIt(t *testing.T) {
 		nil:     (*call).drop,
 		ErrLost: func(c *call) { c.refuse(codes.Unavailable, "no_quorum") },
 	} {
-		want, fail := want, fail
 		t.Run(fmt.Sprint(want), func(t *testing.T) {
 			f := newFake(t, 1)
 			f.manualRelease.Store(true)

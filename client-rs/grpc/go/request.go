@@ -31,9 +31,7 @@ type request struct {
 // so that the outcome is known.
 func (c *Client) newRequest(ctx context.Context, w *want) request {
 	var id [16]byte
-	if _, err := rand.Read(id[:]); err != nil {
-		panic(err) // as rand.Read itself does since Go 1.24
-	}
+	rand.Read(id[:]) // never fails
 	r := request{want: w, id: hex.EncodeToString(id[:]), label: c.config.Label}
 	deadline, _ := ctx.Deadline() // without one, left is negative
 	if left := time.Until(deadline); w.isTry {

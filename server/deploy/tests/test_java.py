@@ -43,8 +43,7 @@ class Billing {
 
 def tool(name):
     """Finds a program of the JDK, as the library's Makefile does."""
-    own = ROOT / "target/tools/jdk"
-    home = own if own.exists() else os.environ.get("JAVA_HOME")
+    home = os.environ.get("JAVA_HOME")
     return Path(home, "bin", name) if home else shutil.which(name)
 
 
@@ -75,7 +74,7 @@ def write_spring_project(home, repository):
 class Java(Isolated):
     def setUp(self):
         if "was not found" in run("make", "-C", PACKAGE, "jdk", code=None):
-            self.skipTest("Maven or JDK 17 or newer is missing")
+            self.skipTest("Maven or JDK 25 or newer is missing")
         super().setUp()
         self.jar = shutil.copy(built(JAR), self.home)
         self.environment = {"PATH": "/usr/bin"}

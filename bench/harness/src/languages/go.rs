@@ -1,7 +1,5 @@
 //! Programs that use the Go library. They are built with the dependencies in its `go.mod`.
 
-use std::env;
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
@@ -14,14 +12,14 @@ use crate::documents::root;
 use crate::skip;
 
 /// The oldest minor version of Go that the library supports.
-const MINOR: u32 = 22;
+const MINOR: u32 = 27;
 
 /// Returns whether a recent Go is installed and can get grpc-go. If not, reports the calling test as
 /// skipped.
 pub fn installed() -> bool {
     // Tests that start together would otherwise each compile grpc-go.
     static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
-    let version = Command::new("go").env("PATH", path()).arg("version").output().ok();
+    let version = Command::new("go").arg("version").output().ok();
     let minor = version.and_then(|it| it.stdout().split(['.', ' ']).nth(3)?.parse::<u32>().ok());
     if minor < Some(MINOR) {
         skip::missing(&format!("Go 1.{MINOR} or later"));
@@ -38,13 +36,6 @@ pub fn installed() -> bool {
     built.as_ref().inspect_err(|what| skip::missing(what)).is_ok()
 }
 
-/// Returns a `PATH` that prefers the Go in `target/tools/go`.
-pub fn path() -> OsString {
-    let mut path = root().join("target/tools/go/bin:").into_os_string();
-    path.extend(env::var_os("PATH"));
-    path
-}
-
 /// An executable, which is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Program(TempDir);
@@ -52,8 +43,7 @@ pub struct Program(TempDir);
 /// Builds the source files of a `main` package, which must pass `gofmt` and `go vet`. Their paths
 /// must be absolute.
 pub fn build(sources: &[PathBuf]) -> Program {
-    let unformatted =
-        Command::new("gofmt").env("PATH", path()).arg("-l").args(sources).succeeds().stdout;
+    let unformatted = Command::new("gofmt").arg("-l").args(sources).succeeds().stdout;
     assert!(unformatted.is_empty(), "run gofmt on {sources:?}");
     let dir = scratch_dir(&output_dir("go"));
     go().arg("vet").args(sources).succeeds();
@@ -71,6 +61,6 @@ impl Program {
 /// Returns `go` in the library's module, which also resolves the imports of files outside it.
 fn go() -> Command {
     let mut go = Command::new("go");
-    go.current_dir(root().join("client-rs/grpc/go")).env("PATH", path()).env("CGO_ENABLED", "0");
+    go.current_dir(root().join("client-rs/grpc/go")).env("CGO_ENABLED", "0");
     go
 }

@@ -13,7 +13,7 @@ use crate::documents::root;
 use crate::{process, skip};
 
 /// The oldest release of Java that the library supports.
-pub const RELEASE: u32 = 17;
+pub const RELEASE: u32 = 25;
 
 /// Returns whether Maven and a recent JDK are installed. If not, reports the calling test as skipped.
 pub fn installed() -> bool {
@@ -25,34 +25,15 @@ pub fn installed() -> bool {
     is_recent && skip::installed(&["mvn"])
 }
 
-/// Returns the directory of the JDK of exactly one release, from `target/tools/jdk`, `JAVA_HOME`
-/// or `/usr/lib/jvm`. If there is none, reports the calling test as skipped.
-pub fn home(release: u32) -> Option<PathBuf> {
-    let system = fs::read_dir("/usr/lib/jvm").into_iter().flatten().flatten().map(|it| it.path());
-    let is_wanted = |home: &PathBuf| {
-        let javac = Command::new(home.join("bin/javac")).arg("--version").output();
-        javac.is_ok_and(|output| release_of(&output) == Some(release))
-    };
-    let found = preferred_homes().chain(system).find(is_wanted);
-    if found.is_none() {
-        skip::missing(&format!("JDK {release}"));
-    }
-    found
-}
-
-fn preferred_homes() -> impl Iterator<Item = PathBuf> {
-    [root().join("target/tools/jdk")].into_iter().chain(env::var_os("JAVA_HOME").map(Into::into))
-}
-
 /// Reads the output of `javac --version`.
 fn release_of(output: &Output) -> Option<u32> {
     output.stdout().split([' ', '.', '-', '\n']).nth(1)?.parse().ok()
 }
 
-/// Returns a program of the JDK, from `target/tools/jdk`, `JAVA_HOME` or the `PATH`.
+/// Returns a program of the JDK, from `JAVA_HOME` or the `PATH`.
 pub fn tool(name: &str) -> Command {
-    let mut paths = preferred_homes().map(|home| home.join("bin").join(name));
-    Command::new(paths.find(|path| path.is_file()).unwrap_or_else(|| name.into()))
+    let in_home = env::var_os("JAVA_HOME").map(|home| Path::new(&home).join("bin").join(name));
+    Command::new(in_home.unwrap_or_else(|| name.into()))
 }
 
 /// Returns a command for a target of the library's Makefile, with the native library that was built

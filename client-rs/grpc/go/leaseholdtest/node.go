@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -128,8 +129,8 @@ func (n *Node) ask(line, what string) {
 func (n *Node) Close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for i := len(n.cleanups) - 1; i >= 0; i-- {
-		n.cleanups[i]()
+	for _, cleanup := range slices.Backward(n.cleanups) {
+		cleanup()
 	}
 	n.cleanups = nil
 }

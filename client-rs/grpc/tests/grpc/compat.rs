@@ -121,7 +121,7 @@ mod foreign {
         let mut shell = Command::new("bash");
         shell.args(["-ec", script]).current_dir(dir).env("GATEWAY", gateway.address.to_string());
         shell.env("LIBRARY", concat!(env!("CARGO_MANIFEST_DIR"), "/go")).env("TOKEN", RED);
-        let output = shell.env("PATH", go::path()).output().expect("it starts");
+        let output = shell.output().expect("it starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     }

@@ -87,7 +87,7 @@ pub(super) fn installed() -> bool {
 
 fn go() -> Command {
     let mut go = Command::new("go");
-    go.current_dir(root().join("bench/porcupine")).env("PATH", go::path()).env("CGO_ENABLED", "0");
+    go.current_dir(root().join("bench/porcupine")).env("CGO_ENABLED", "0");
     go
 }
 

@@ -33,13 +33,9 @@ fn the_tests_of_the_library_and_of_the_manual_pass() {
 
 #[test]
 #[ignore = "extended"]
-fn the_tests_pass_with_the_newest_grpc_go_and_the_race_detector() {
-    let download = make("download-newest").run();
-    if download.status.success() {
-        run_tests("test-newest");
-    } else {
-        let reason = download.stderr().trim().replace('\n', "; ");
-        skip::missing(&format!("the newest grpc-go ({reason})"));
+fn the_tests_pass_with_the_race_detector() {
+    if go::installed() {
+        run_tests("test-race");
     }
 }
 

@@ -39,7 +39,7 @@ final class Attempt {
     /** Returns a lock that is held now. After an exception, nothing is held or queued. */
     static Lock acquire(LockRequest request, long startNanos) throws InterruptedException {
         while (true) {
-            var attempt = new Attempt(request, startNanos, Threads.isVirtual());
+            var attempt = new Attempt(request, startNanos, Thread.currentThread().isVirtual());
             boolean isHeld = false;
             try {
                 attempt.send();
@@ -152,7 +152,7 @@ final class Attempt {
         try {
             decided.countDown();
         } catch (VirtualMachineError e) {
-            // Java 21 gives up instead, so the thread may never take its grant.
+            // A JVM may give up instead, so the thread may never take its grant.
             lock.end(ErrorCode.NO_RESOURCES);
             lock.discard();
         }

@@ -51,7 +51,7 @@ final class Call<T> {
 
     T await() throws InterruptedException {
         try {
-            if (Threads.isVirtual() || !isAnswered(Attempt.DIRECT_WAIT_MILLIS)) {
+            if (Thread.currentThread().isVirtual() || !isAnswered(Attempt.DIRECT_WAIT_MILLIS)) {
                 onAnswer.then(wakeUp);
                 answered.await();
             }

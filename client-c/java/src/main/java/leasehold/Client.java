@@ -221,7 +221,7 @@ public final class Client implements AutoCloseable {
     @Override
     public void close() {
         dispatcher.close();
-        if (!Threads.isVirtual()) {
+        if (!Thread.currentThread().isVirtual()) {
             closeHere();
             return;
         }

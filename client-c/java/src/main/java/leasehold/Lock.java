@@ -206,7 +206,7 @@ public final class Lock extends Hold implements AutoCloseable {
     public void close() {
         if (markClosed()) {
             // A virtual thread must not wait in C.
-            Call<Void> call = Threads.isVirtual() ? beginRelease() : null;
+            Call<Void> call = Thread.currentThread().isVirtual() ? beginRelease() : null;
             finish(call == null ? release(Client.CONFIRMATION_MILLIS) : call.awaitCode(Client.CONFIRMATION_MILLIS));
         }
     }

@@ -30,7 +30,6 @@ final class Rehearsal {
             Hold.wasCutShort(expected);
         }
         Failure.isLoss(0);
-        Threads.isVirtual();
         Change.Kind.values();
         isDone = true;
     }

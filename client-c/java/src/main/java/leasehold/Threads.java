@@ -1,8 +1,5 @@
 package leasehold;
 
-import java.lang.invoke.MethodHandle;
-import java.lang.invoke.MethodHandles;
-import java.lang.invoke.MethodType;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
@@ -20,8 +17,6 @@ final class Threads {
     static final long IDLE_SECONDS = 5;
 
     private static final long PAUSE_NANOS = TimeUnit.MILLISECONDS.toNanos(20);
-    /** Null on Java 17. */
-    private static final MethodHandle IS_VIRTUAL = findIsVirtual();
 
     private Threads() {}
 
@@ -29,14 +24,6 @@ final class Threads {
         var thread = new Thread(null, task, name, 0, false);
         thread.setDaemon(true);
         return thread;
-    }
-
-    static boolean isVirtual() {
-        try {
-            return IS_VIRTUAL != null && (boolean) IS_VIRTUAL.invokeExact(Thread.currentThread());
-        } catch (Throwable e) {
-            return false; // The JVM had no heap to link the call. A wrong answer costs only time.
-        }
     }
 
     /** Runs a task in a pool and waits for it. Leaves the interrupt status as it is. */
@@ -102,14 +89,5 @@ final class Threads {
             thrown.fillInStackTrace(); // The caller's stack says more about a refused call.
         }
         throw thrown instanceof RuntimeException e ? e : new IllegalStateException(thrown);
-    }
-
-    private static MethodHandle findIsVirtual() {
-        try {
-            return MethodHandles.publicLookup()
-                    .findVirtual(Thread.class, "isVirtual", MethodType.methodType(boolean.class));
-        } catch (ReflectiveOperationException e) {
-            return null;
-        }
     }
 }

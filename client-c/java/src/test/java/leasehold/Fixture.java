@@ -22,8 +22,7 @@ abstract class Fixture {
     /** Longer than anything takes. */
     static final Duration PATIENCE = Duration.ofMinutes(2);
     static final ThreadFactory PLATFORM = task -> Threads.daemon("test", task);
-    /** Makes platform threads on Java 17. */
-    static final ThreadFactory VIRTUAL = virtualThreads();
+    static final ThreadFactory VIRTUAL = Thread.ofVirtual().factory();
     static final List<ThreadFactory> THREAD_KINDS = List.of(PLATFORM, VIRTUAL);
 
     private static final Queue<Throwable> UNCAUGHT = new ConcurrentLinkedQueue<>();
@@ -115,18 +114,5 @@ abstract class Fixture {
             action.run();
         });
         Native.observe(of.handle, Text.encode(key), id.value);
-    }
-
-    private static ThreadFactory virtualThreads() {
-        if (Runtime.version().feature() < 21) {
-            return PLATFORM;
-        }
-        try {
-            Object builder = Thread.class.getMethod("ofVirtual").invoke(null);
-            return (ThreadFactory) Class.forName("java.lang.Thread$Builder").getMethod("factory")
-                    .invoke(builder);
-        } catch (ReflectiveOperationException e) {
-            throw new AssertionError(e);
-        }
     }
 }
