@@ -170,10 +170,10 @@ optimised:
 	$(MAKE) release PROFILE=optimised PROGRAMS=leaseholdd
 	ln -sf -t target/optimised ../debug/leasehold ../debug/leasehold-grpc
 
-upgrade: previous-release ## Upgrades a cluster from RELEASE=d6d4e644 and back, under load.
+upgrade: build previous-release ## Upgrades a cluster from RELEASE=d6d4e644 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture $(ONLY)
 
-previous-release: build
+previous-release:
 	bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
 test-kernel: optimised ## Runs a cluster and clients on Debian's oldest kernel, with isolated CPUs; needs QEMU and BusyBox.

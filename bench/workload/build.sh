@@ -22,7 +22,6 @@ if [ ! -d "$source" ]; then
     rm -rf "$source.new"
     mkdir -p "$source.new"
     git archive "$commit" | tar -x -C "$source.new"
-    "$(dirname "$0")/../system/tests/upgrade/copy-crates.sh" "${CARGO_TARGET_DIR:-target}/release" "$source.new/target/release"
     mv "$source.new" "$source"
 fi
 rm -rf "$source/bench/workload"

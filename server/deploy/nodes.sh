@@ -23,7 +23,7 @@ build_with() {
 # The format of raw profiles changes with LLVM's major version.
 find_profdata() {
     local program
-    for program in {"$(rustc --print target-libdir)/../bin/",target/tools/llvm/bin/,}llvm-profdata "llvm-profdata-$llvm"; do
+    for program in {"$(rustc --print target-libdir)/../bin/",}llvm-profdata "llvm-profdata-$llvm"; do
         if [[ $("$program" merge --version 2>/dev/null) = *"LLVM version $llvm."* ]]; then
             echo "$program"
             return

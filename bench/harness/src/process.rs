@@ -93,13 +93,17 @@ fn built(dir: &Path, name: &str) -> io::Result<PathBuf> {
     Err(io::Error::new(io::ErrorKind::NotFound, text))
 }
 
-/// Returns `target/PROFILE` of the running executable, which may be a test in its `deps`.
+/// Returns `target/PROFILE` of the running executable, which may be a test or an example.
 fn target_dir() -> io::Result<PathBuf> {
     let exe = std::env::current_exe()?;
     let dir = exe.parent().unwrap_or(&exe);
-    let in_deps = matches!(dir.file_name().and_then(OsStr::to_str), Some("deps" | "examples"));
-    let dir = if in_deps { dir.parent().unwrap_or(dir) } else { dir };
-    Ok(dir.to_owned())
+    let depth = match dir.file_name().and_then(OsStr::to_str) {
+        // Tests run in `build/PACKAGE/HASH/out`.
+        Some("out") => 4,
+        Some("examples") => 1,
+        _ => 0,
+    };
+    Ok(dir.ancestors().nth(depth).unwrap_or(dir).to_owned())
 }
 
 /// A child process with its own process group. Dropping it kills the group.

@@ -86,8 +86,8 @@ class FromGit(Isolated):
 
     def build(self, *command, cwd=None):
         # Only the dependencies are reused: cargo would take our crates of another commit for these.
-        for fingerprint in self.target.glob("*/.fingerprint/leasehold*"):
-            shutil.rmtree(fingerprint)
+        for package in self.target.glob("*/build/leasehold*"):
+            shutil.rmtree(package)
         environment = {**os.environ, "CARGO_TARGET_DIR": str(self.target)}
         environment.pop("MAKEFLAGS", None)
         run(*command, cwd=cwd or self.home, env=environment)

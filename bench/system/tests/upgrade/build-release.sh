@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds `leaseholdd` and `leasehold` of a commit into a directory, unless they are there already.
-# Run it in the repository's root, after `make build`.
+# Run it in the repository's root.
 #
 # Usage: build-release.sh COMMIT DIR
 set -eu
@@ -21,18 +21,14 @@ fi
 
 work=$(cd "$dir" && pwd)/work
 rm -rf "$work"
-mkdir -p "$work/target/debug"
+mkdir -p "$work"
 trap 'rm -rf "$work"' EXIT
 git archive --output "$work/source.tar" "$commit"
 tar -xf "$work/source.tar" -C "$work"
 
-# Cargo reuses the dependencies that have not changed since the release.
-"$(dirname "$0")/copy-crates.sh" "${CARGO_TARGET_DIR:-target}/debug" "$work/target/debug"
-
-# With --workspace, most dependencies have the features of `make build`.
 (
     cd "$work"
     CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 "${CARGO:-cargo}" build --locked \
-        --target-dir target --workspace --bin leaseholdd --bin leasehold
+        --target-dir target -p leasehold-server -p leasehold-cli --bin leaseholdd --bin leasehold
 )
 mv "$work/target/debug/leaseholdd" "$work/target/debug/leasehold" "$dir"
