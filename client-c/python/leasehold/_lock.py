@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from . import _arguments, _callbacks, _library, _waiting
 from ._block import Block, check_entry
-from ._calls import Call, Result
+from ._calls import Call
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._turns import Turn
@@ -358,7 +358,7 @@ class Lock(_library.HasHandle):
             raise
         return True
 
-    def _call(self, read: Callable[..., Result] | None, *request: Any) -> Call[Result]:
+    def _call[Result](self, read: Callable[..., Result] | None, *request: Any) -> Call[Result]:
         return Call(self._dispatcher, read, *request)
 
     def _set_value(self, value: str | bytes) -> Call[None]:

@@ -18,9 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 # For how long a thread waits in C at a time, where it handles no signal.
 DEAF_MS = 10
@@ -30,7 +28,7 @@ _before_exit: set[object] = set()
 os.register_at_fork(after_in_child=_before_exit.clear)
 
 
-def start(
+def start[Result](
     call: Callable[[], Result], done: Callable[[Future[Result]], Any] = lambda _: None
 ) -> Future[Result]:
     """Runs a call on a thread of its own, and then `done` with its outcome."""
@@ -49,7 +47,7 @@ def start(
     return future
 
 
-def wait(call: Callable[[], Result]) -> Result:
+def wait[Result](call: Callable[[], Result]) -> Result:
     """Runs a call and waits for its result. If Ctrl-C ends the waiting, the call goes on."""
     if is_green():
         return _wait_green(call)
@@ -64,7 +62,7 @@ def wait(call: Callable[[], Result]) -> Result:
     return call()
 
 
-async def wait_async(call: Callable[[], Result]) -> Result:
+async def wait_async[Result](call: Callable[[], Result]) -> Result:
     """Like `wait`. If the task is cancelled, the call goes on."""
     return await asyncio.wrap_future(start(call))
 
@@ -108,7 +106,7 @@ def until_readable(descriptor: int) -> None:
     importlib.import_module("gevent.socket").wait_read(descriptor)
 
 
-def _wait_green(call: Callable[[], Result]) -> Result:
+def _wait_green[Result](call: Callable[[], Result]) -> Result:
     """Uses a real thread outside gevent's pool, which is small and also resolves host names."""
     finished = importlib.import_module("gevent.event").Event()
     watcher = importlib.import_module("gevent").get_hub().loop.async_()

@@ -8,7 +8,7 @@ import ctypes
 import os
 import queue
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from . import _library
 from ._errors import Closed, Error, TimedOut
@@ -78,10 +78,7 @@ def change_of(event: Event) -> Change:
 
 # Starts a watch after a cursor, for a receiver's number, and writes its handle.
 Begin = Callable[[bytes, int, ctypes.c_uint64], None]
-Item = TypeVar("Item")
-
-
-class Stream(_library.HasHandle, Generic[Item]):
+class Stream[Item](_library.HasHandle):
     """What `Client.observe` and `Client.watch` return. Each loop over it begins a new watch."""
 
     def __init__(
