@@ -96,6 +96,8 @@ pub struct Published {
     pub at: MonoTime,
     /// The diagnosis.
     pub diagnosis: Diagnosis,
+    /// When each node has last told the settings that the diagnosis compares.
+    pub settings_heard: BTreeMap<NodeId, MonoTime>,
     /// Whether peers are labelled with their seats, so that a rejoin continues their series.
     pub has_seats: bool,
     /// The shortest TTL that would outlast a failover, by this node's measurements.

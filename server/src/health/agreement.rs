@@ -40,6 +40,11 @@ impl Agreement {
         self.nodes.insert(node, (now, settings));
     }
 
+    /// Returns when each node has last told its settings.
+    pub(super) fn heard(&self) -> BTreeMap<NodeId, MonoTime> {
+        self.nodes.iter().map(|(node, (at, _))| (*node, *at)).collect()
+    }
+
     /// Returns the differences, and the changes that reloads could not apply.
     pub(super) fn problems(&mut self, now: MonoTime) -> Vec<Problem> {
         self.nodes.retain(|_, (at, _)| millis(now.since(*at)) < REPORT_AGE_MS_MAX);

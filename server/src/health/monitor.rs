@@ -274,6 +274,7 @@ impl<E: Env> Monitor<E> {
             node: me,
             at: now,
             diagnosis,
+            settings_heard: known.agreement.heard(),
             has_seats: self.peers.seats.are_used.get(),
             safe_ttl: safe.ttl,
             warns_of_ttl: safe.is_surprising,

@@ -171,9 +171,10 @@ impl<E: Env> PolicyService<E> {
             let problems = reply.iter().flat_map(|reply| &reply.problems);
             let differences = problems
                 .filter(|it| it.kind.ends_with("_permissions") || it.kind.ends_with("_tls_crl"));
+            // An earlier comparison may have found the nodes alike because none had reloaded yet.
             let is_compared = |node: NodeId| {
-                node == self.context.peers.node()
-                    || reply.is_some_and(|reply| reply.nodes.iter().any(|it| it.node == node))
+                let heard = published.as_ref().and_then(|it| it.settings_heard.get(&node));
+                heard.is_some_and(|at| *at >= began)
             };
             let unknown = answering.iter().filter(|node| !is_compared(**node));
             let mut lines: Vec<_> =
