@@ -134,7 +134,7 @@ func TestGatewayThatIgnoresTheLockDelayIsAnError(t *testing.T) {
 	f := newFake(t, 1)
 	err := Async(func() error { return ErrorOf(f.Lock(background, "k", LockDelay(1), MinHold(time.Minute))) })
 	f.next("Acquire").reply(granted)
-	Fails(t, Receive(t, err), "unsupported_version", "0.4.0")
+	Fails(t, Receive(t, err), "unsupported_version", "ignores lock-delays")
 	Equal(t, f.releases.Load() > 0, true)
 }
 
