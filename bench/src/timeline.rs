@@ -54,9 +54,9 @@ pub fn summary(samples: &[Sample]) -> Option<String> {
         };
         format!("{} MB ({} without the mapped log)", mb(|it| it.resident), mb(|it| it.anonymous))
     };
-    let mut minutes = samples.chunks_exact(60);
+    let mut minutes = samples.as_chunks::<60>().0.iter();
     let first = highest(minutes.next()?);
-    let last = minutes.last().map(|minute| format!(",\nand {} in the last", highest(minute)));
+    let last = minutes.next_back().map(|minute| format!(",\nand {} in the last", highest(minute)));
     let (last, snapshots) = (last.unwrap_or_default(), samples.last()?.snapshots);
     Some(format!(
         "The largest node had up to {first} in the first minute{last}. \

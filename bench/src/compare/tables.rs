@@ -50,7 +50,7 @@ impl Comparison {
                 let (base, figure) = (self.median(ours, case)?, self.median(*other, case)?);
                 Some(if case.compares_latency() { base / figure } else { figure / base })
             };
-            let cell = |case: &Case| ratio(*case).map(number).unwrap_or_default();
+            let cell = |case: &Case| ratio(*case).map_or_default(number);
             table.row(other.name(), cases().map(cell));
         }
         table

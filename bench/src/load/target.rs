@@ -44,7 +44,7 @@ impl Target {
         let leader = cluster.wait_leader(0, PATIENCE)?;
         let ids = [leader].into_iter().chain(cluster.ids().filter(move |id| *id != leader));
         let leader = cluster.addresses(leader).client;
-        let settings = cluster.keys().map(keys::Keys::address_settings).unwrap_or_default();
+        let settings = cluster.keys().map_or_default(keys::Keys::address_settings);
         Ok(Self {
             leader,
             address: format!("{leader}{settings}"),

@@ -159,7 +159,7 @@ impl Results {
             counted.map(|of| self.syncs(of).map_or("–".into(), |it| format!("{it:.1}"))).collect();
         let mut cells = vec![system.name().to_owned()];
         cells.extend(cases().map(|of| self.speed(of).unwrap_or_default()));
-        cells.extend([syncs.join(", "), writes.map(number).unwrap_or_default()]);
+        cells.extend([syncs.join(", "), writes.map_or_default(number)]);
         cells
     }
 }

@@ -139,7 +139,7 @@ impl User {
     async fn lock_at_intervals(self, session: Session) {
         let mut ticks = interval(LIGHT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        for number in 1_u64.. {
+        for number in 1..=u64::MAX {
             ticks.tick().await;
             let session = session.clone();
             let key = self.key(number);

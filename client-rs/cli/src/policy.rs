@@ -117,7 +117,7 @@ async fn apply(options: &Options, args: &Apply) -> Result<(), CliError> {
     }
     let limit = options.timeout().saturating_add(IN_FORCE_WITHIN);
     let policy = if args.dry_run { None } else { Some(await_force(&admin, edition, limit).await?) };
-    let nodes = policy.as_ref().map(about_nodes).unwrap_or_default();
+    let nodes = policy.as_ref().map_or_default(about_nodes);
     if !options.json {
         return nodes.iter().try_for_each(|line| say(line));
     }

@@ -148,7 +148,7 @@ pub(crate) fn watched(
         }
         _ => {}
     }
-    message.cursor = cursor.map(|cursor| cursor.to_string()).unwrap_or_default();
+    message.cursor = cursor.map_or_default(|cursor| cursor.to_string());
     parts.push(message);
     parts
 }

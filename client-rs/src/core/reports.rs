@@ -23,7 +23,7 @@ impl Core {
     }
 
     pub(crate) fn take_lease_reports(&mut self) -> Vec<LeaseReport> {
-        self.lease_reports.as_mut().map(std::mem::take).unwrap_or_default()
+        self.lease_reports.as_mut().map_or_default(std::mem::take)
     }
 
     pub(super) fn report_lease(&mut self, shard: ShardId, lease: LeaseId, secret: Option<Secret>) {

@@ -111,7 +111,7 @@ impl View {
                 self.delays.extend(info.delays.first().map(|delay| delay.token));
                 let Some(line) = self.lines.get_mut(number as usize) else { return };
                 line.holder = holder.map(|holder| holder.lease);
-                line.token = holder.map(|holder| holder.token).unwrap_or_default();
+                line.token = holder.map_or_default(|holder| holder.token);
                 line.waiters = info.waiters.iter().map(|waiter| waiter.lease).collect();
             }
             Some(Role::Size) => {

@@ -60,7 +60,7 @@ pub(super) fn layout() -> Layout {
 
 fn machine_cpus(kind: &str) -> Cpus {
     let list = fs::read_to_string(format!("/sys/devices/system/cpu/{kind}")).unwrap_or_default();
-    cpus::parse(kind, &list).map(Cpus::from_iter).unwrap_or_default()
+    cpus::parse(kind, &list).map_or_default(Cpus::from_iter)
 }
 
 /// They are fixed when the machine boots.

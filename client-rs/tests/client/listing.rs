@@ -21,13 +21,13 @@ struct Listed {
 
 async fn listed(value_len: fn(usize) -> usize) -> Listed {
     let server = TestServer::start();
-    let client = Client::connect(&server.endpoint()).await.unwrap();
-    let session = client.session(Duration::from_secs(600)).unwrap();
+    let client = Client::connect(&server.endpoint()).await.expect("it connects");
+    let session = client.session(Duration::from_secs(600)).expect("a valid TTL");
     let names: Vec<_> = (0..KEYS).map(|n| format!("list/{n:04}")).collect();
     let locks = names.iter().enumerate();
     let locks = locks
         .map(|(n, name)| session.lock(name.as_str()).value(vec![0; value_len(n)]).into_future());
-    let guards = try_join_all(locks).await.unwrap();
+    let guards = try_join_all(locks).await.expect("all are free");
     Listed { server, client, names, _guards: guards }
 }
 
@@ -114,7 +114,7 @@ async fn no_held_key_is_missed_while_others_come_and_go_and_the_leader_moves() {
             let mut found = names(page.unwrap());
             assert!(found.is_sorted_by(|one, next| one < next));
             found.retain(|name| !name.ends_with('+'));
-            assert!(found == held);
+            assert!(found == held, "the listing has other keys than are held");
         }
     }
 }

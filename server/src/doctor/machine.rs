@@ -56,7 +56,7 @@ pub fn unreadable_files(config: &Config) -> Option<String> {
 /// Returns the groups of a user; none if they cannot be found out.
 pub(super) fn groups_of(user: u32) -> Vec<u32> {
     let listed = Command::new("id").arg("-G").arg(user.to_string()).output();
-    let listed = listed.map(|output| output.stdout).unwrap_or_default();
+    let listed = listed.map_or_default(|output| output.stdout);
     String::from_utf8_lossy(&listed).split_whitespace().flat_map(str::parse).collect()
 }
 

@@ -26,7 +26,7 @@ pub enum Reason {
     #[error("waits for admission: run `leasehold member add` or `leasehold member replace`")]
     Admission,
     /// The node has asked to replace its earlier self.
-    #[error("waits for admission under a new id, because it has lost its data{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
+    #[error("waits for admission under a new id, because it has lost its data{}", .0.as_ref().map_or_default(|why| format!(": {why}")))]
     Rejoin(Option<String>),
     /// A cluster runs, and has no place for this data directory.
     #[error(

@@ -202,7 +202,7 @@ impl Enforcer {
         NodeAccess {
             edition: self.access.edition().min(copied),
             is_restricted: self.access.is_restricted(),
-            chain: self.tls.as_ref().map(Tls::chain).unwrap_or_default(),
+            chain: self.tls.as_ref().map_or_default(Tls::chain),
             credentials: if with_credentials {
                 self.access.in_use().list()
             } else {

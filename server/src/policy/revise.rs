@@ -255,7 +255,7 @@ impl Change {
     ) -> Result<Vec<RevokedBy>, String> {
         let tls = self.enforcer.tls();
         let former = match self.base.edition {
-            0 => tls.map(Tls::revoked_by_files).unwrap_or_default(),
+            0 => tls.map_or_default(Tls::revoked_by_files),
             _ => self.base.revoked.clone(),
         };
         if lists.is_empty() {

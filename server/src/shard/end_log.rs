@@ -66,7 +66,7 @@ impl<E: Env> Shard<E> {
             && let Some(unnamed) = self.end_log.switch_overs.pass(self.clock.now())
         {
             let state = self.state.borrow();
-            let to = state.lease(*successor).map(|lease| lease.label()).unwrap_or_default();
+            let to = state.lease(*successor).map_or_default(|lease| lease.label());
             let [key, by, reason] = [key, who, why].map(|text| String::from_utf8_lossy(text));
             let (token, unnamed) = (token.0, (unnamed > 0).then_some(unnamed));
             tracing::warn!(?key, token, ?by, ?reason, ?to, unnamed, "a switch-over is ordered");

@@ -194,7 +194,7 @@ impl Revocations {
         }
         let point =
             list.extensions().iter().find(|it| it.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
-        let scope = point.map(|point| Scope::from(point.value)).unwrap_or_default();
+        let scope = point.map_or_default(|point| Scope::from(point.value));
         let serials = list.iter_revoked_certificates().map(|it| it.serial().clone());
         revoked.serials.extend(serials.map(|serial| (serial, Arc::clone(&scope))));
         let edition = Edition {

@@ -53,7 +53,7 @@ impl Listing {
             Value::Object(fields) => {
                 // Events of different kinds have different fields.
                 let kind = value["event"].as_str().or(value["kind"].as_str());
-                let kind = kind.map(|kind| format!("({kind})")).unwrap_or_default();
+                let kind = kind.map_or_default(|kind| format!("({kind})"));
                 for (name, field) in fields {
                     self.add_fields(subject, &format!("{path}{kind}.{name}"), field);
                 }

@@ -44,7 +44,7 @@ impl Witness {
         let mut shell = Command::new("/bin/sh");
         shell
             .args(["-c", SCRIPT, "lock-witness"])
-            .arg(command.map(|pid| pid.as_raw_pid().to_string()).unwrap_or_default());
+            .arg(command.map_or_default(|pid| pid.as_raw_pid().to_string()));
         shell.args(PASSED_ON.map(|signal| signal.as_raw().to_string())).env_clear();
         shell.stdin(theirs.try_clone().ok()?).stdout(theirs).stderr(Stdio::null());
         Some(Self { pid: link::spawn(&mut shell).ok()?, answers, questions, unanswered: 0 })

@@ -65,7 +65,7 @@ impl Api {
 
     async fn status(&self) -> Result<Value, CliError> {
         let reported = health::read(&self.client, &self.options).await?;
-        let identity = self.client.who_am_i().await.map(|it| it.name).unwrap_or_default();
+        let identity = self.client.who_am_i().await.map_or_default(|it| it.name);
         let (status, verdict) = (&reported.status, Verdict::of(&reported));
         let node = |node: &NodeStatus| {
             json!({

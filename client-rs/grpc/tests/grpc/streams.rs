@@ -122,7 +122,7 @@ async fn a_leader_proclaims_and_resigns_at_any_gateway() {
     let mut observed = observed.expect("a stream").into_inner();
     let mut sees = async |value: &str| {
         let leader = next(&mut observed, |_| true).await.leader;
-        assert_eq!(leader.map(|leader| leader.value).unwrap_or_default(), value.as_bytes());
+        assert_eq!(leader.map_or_default(|leader| leader.value), value.as_bytes());
     };
     sees("").await;
     let leader = rig.caller.locks().campaign(candidate("a", 600_000)).await.unwrap().into_inner();

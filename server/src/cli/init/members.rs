@@ -417,7 +417,7 @@ impl Cluster {
 
     fn certificates(&self, id: u64) -> Result<Vec<Certificate>, String> {
         let node = self.node(id);
-        let file = node.map(|node| node.dir.join("node.pem")).unwrap_or_default();
+        let file = node.map_or_default(|node| node.dir.join("node.pem"));
         let id = node.map_or(Some(id), |node| node.id);
         Ledger::read(&self.ca)?.find(&file, |it| it.is_of_node(id))
     }

@@ -39,7 +39,7 @@ impl Admission {
     }
 
     pub(super) fn holds_until(&self) -> MonoTime {
-        self.local.get().map(|local| local.holds_until()).unwrap_or_default()
+        self.local.get().map_or_default(|local| local.holds_until())
     }
 
     /// Notes the end of the connection.

@@ -72,7 +72,7 @@ impl Connection {
             Some(label) => label.to_owned(),
             None => self.remote.address.ip().to_canonical().to_string(),
         };
-        let identity = identity.get().map(ToString::to_string).unwrap_or_default();
+        let identity = identity.get().map_or_default(ToString::to_string);
         self.all.meter.borrow_mut().add(identity, label, requests);
     }
 }

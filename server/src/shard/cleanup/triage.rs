@@ -125,7 +125,7 @@ impl<E: Env> Shard<E> {
     }
 
     pub(in crate::shard) fn source_of(&self, lease: LeaseId) -> Source {
-        self.state.borrow().lease(lease).map(Source::of_lease).unwrap_or_default()
+        self.state.borrow().lease(lease).map_or_default(Source::of_lease)
     }
 
     /// Returns the demand for a chore that removes a blocker from this key.

@@ -57,7 +57,7 @@ fn slow_after_a_restore_the_directory_keeps_what_the_cluster_has_lost() {
             &site.leaves_nothing("prod", "tenant apply", NOT_APPLIED, &confirm),
             "+ reports",
         );
-        assert!(files(&site.path("prod/nodes")) == nodes);
+        assert!(files(&site.path("prod/nodes")) == nodes, "the nodes' files have changed");
     }
     // Releases before 0.6.0 recorded no cluster.
     fs::remove_file(site.path("prod/policy-cluster")).unwrap();

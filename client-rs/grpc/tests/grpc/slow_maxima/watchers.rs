@@ -38,7 +38,7 @@ impl Mirror {
             match source {
                 Source::Native(watch) => {
                     self.take_item(watch.next().await.expect("no end").expect("no error"));
-                    self.cursor = watch.cursor().map(|it| it.to_string()).unwrap_or_default();
+                    self.cursor = watch.cursor().map_or_default(|it| it.to_string());
                 }
                 Source::Gateway(stream) => {
                     self.take_message(stream.message().await.expect("no error").expect("no end"));
