@@ -73,4 +73,10 @@ mod tests {
         assert!(joined.named("ci").unwrap().may_lock_something());
         assert_eq!(join(&text, newer.revoked()).unwrap(), text);
     }
+
+    #[test]
+    fn a_time_without_seconds_is_the_start_of_its_minute() {
+        let file = parse("[ci]\ncertificates-since = 1970-01-01T02:01+01:00\n").unwrap();
+        assert_eq!(file.revoked().since.values().collect::<Vec<_>>(), [&3_660]);
+    }
 }
