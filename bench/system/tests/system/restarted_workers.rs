@@ -36,9 +36,9 @@ async fn work(
         };
         let owners = Arc::clone(&owners);
         tokio::spawn(async move {
-            assert_eq!(owners.lock().unwrap().insert(partition.number(), name), None);
+            assert_eq!(owners.lock().expect("no panic").insert(partition.number(), name), None);
             partition.stopping().await;
-            owners.lock().unwrap().remove(&partition.number());
+            owners.lock().expect("no panic").remove(&partition.number());
         });
     }
 }
@@ -62,7 +62,7 @@ impl Group {
         let (deadline, least) =
             (Deadline::after(PATIENCE), self.partitions as usize / self.workers.len());
         loop {
-            let owners = self.owners.lock().unwrap().clone();
+            let owners = self.owners.lock().expect("no panic").clone();
             let share = |name| owners.values().filter(|owner| *owner == name).count();
             let is_even =
                 self.workers.keys().all(|name| (least..=least + 1).contains(&share(name)));
