@@ -109,6 +109,7 @@ final class Library {
         return false;
     }
 
+    @SuppressWarnings("restricted") // The manual asks for --enable-native-access.
     private static void bind(Path shim) {
         System.setProperty(CLASS_PROPERTY, Native.class.getName().replace('.', '/'));
         try {
