@@ -10,6 +10,10 @@ use super::detector::{Detector, Service, Standing};
 use super::nodes::{Nodes, Target};
 use crate::clock::BootTime;
 
+/// A request borrows the other lane's connection only while that has fewer open requests than this. A node serves
+/// a connection in order, so releases would wait for all the acquires on it.
+const BORROWED_MAX: usize = 16;
+
 /// Where a request may go now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
@@ -110,11 +114,14 @@ impl Route<'_> {
 
     fn way_to(&self, target: Target) -> Option<(Way, Choice)> {
         let stand_in = if self.lane == Lane::Stream { None } else { self.conns.ready(target) };
-        match (self.conns.primary(target, self.lane), stand_in) {
+        let own = self.conns.primary(target, self.lane);
+        let can_have_own = own.is_some() || self.now >= self.detector.connects_from(target);
+        let is_short = |other: ConnId| self.conns[other].in_flight.len() < BORROWED_MAX;
+        match (own, stand_in.filter(|other| is_short(*other) || !can_have_own)) {
             (Some(own), _) if own.is_ready => Some((Way::OwnLane, Choice::Use(own.id))),
             (_, Some(other)) => Some((Way::OtherLane, Choice::Use(other))),
             (Some(own), None) => Some((Way::BeingSetUp, Choice::Park(own.id))),
-            (None, None) if self.now < self.detector.connects_from(target) => None,
+            (None, None) if !can_have_own => None,
             (None, None) => Some((Way::Unconnected, Choice::Connect(target))),
         }
     }

@@ -1,5 +1,6 @@
 //! The transport without the lock logic, in virtual time.
 
 mod detector;
+mod lanes;
 mod outages;
 mod world;

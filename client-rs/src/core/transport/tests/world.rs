@@ -17,6 +17,7 @@ use leasehold_protocol::reply::{
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 
 use crate::clock::BootTime;
+use crate::core::transport::conn::Lane;
 use crate::core::transport::{Answer, Class, ConnId, Event, Exchange, Output, Timing, Transport};
 use crate::credentials::Credentials;
 use crate::error::Failure;
@@ -98,6 +99,12 @@ impl World {
         self.ttl = ttl;
         self.keepalive_at = self.now;
         self.transport.allow_for_ttl(ttl);
+    }
+
+    /// Returns the number of open requests on the connections of a lane.
+    pub(super) fn open_on(&self, lane: Lane) -> usize {
+        let conns = self.transport.conns.all().filter(|conn| conn.lane == lane);
+        conns.map(|conn| conn.open_exchanges().len()).sum()
     }
 
     fn submit_keepalive(&mut self) {
