@@ -11,8 +11,9 @@ use super::nodes::{Nodes, Target};
 use crate::clock::BootTime;
 
 /// A request borrows the other lane's connection only while that has fewer open requests than this. A node serves
-/// a connection in order, so releases would wait for all the acquires on it.
-const BORROWED_MAX: usize = 16;
+/// a connection in order, so releases would wait for all the acquires on it. With a lower limit, many small clients
+/// would all connect at once after a failover, and their handshakes would slow the new leader.
+const BORROWED_MAX: usize = 64;
 
 /// Where a request may go now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

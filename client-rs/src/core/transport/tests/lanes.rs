@@ -16,8 +16,8 @@ fn spread_of(waits: usize) -> (usize, usize) {
 
 #[test]
 fn a_few_acquires_borrow_the_control_connection_and_a_burst_leaves_it_free() {
-    assert_eq!(spread_of(3), (3, 0));
-    assert_eq!(spread_of(200), (16, 184));
+    assert_eq!(spread_of(20), (20, 0));
+    assert_eq!(spread_of(200), (64, 136));
 }
 
 #[test]
