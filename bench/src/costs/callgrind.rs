@@ -12,9 +12,9 @@ const UNCOUNTED: [&str; 5] = [
     "snprintf",
     // These run by the clock, so their share of an operation would depend on the machine's speed. The first
     // has the handshakes with which nodes test their links.
-    "rustls::*::process_main_protocol",
-    "*::Monitor<E>::publish",
-    "*::publish_wal",
+    "<rustls::*>::process_main_protocol::<*>",
+    "<leasehold_server::health::monitor::Monitor<*>>::publish",
+    "leasehold_server::node::publish::publish_wal::<*>",
 ];
 
 /// A core's own caches, as size, ways and line: 32 KiB each for code and data, and then 512 KiB. They are the
