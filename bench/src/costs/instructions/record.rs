@@ -13,7 +13,7 @@ const fn record_of(load: Load) -> Counts {
         Load::Alone => {
             Counts { leader: 134_300.0, follower: 65_600.0, rust: 15_900.0, c: 21_700.0 }
         }
-        Load::Tls => Counts { leader: 161_500.0, follower: 73_100.0, rust: 28_500.0, c: 34_400.0 },
+        Load::Tls => Counts { leader: 161_500.0, follower: 73_100.0, rust: 23_000.0, c: 28_800.0 },
         Load::Pipelined => {
             Counts { leader: 12_600.0, follower: 5_100.0, rust: 11_700.0, c: 14_800.0 }
         }
