@@ -16,6 +16,7 @@
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
+use core::hint::select_unpredictable;
 use core::mem::replace;
 use core::ops::Bound;
 use core::slice::from_ref;
@@ -225,6 +226,26 @@ impl<K, V> Map<K, V> {
         self.get_entry(key).map(|(_, value)| value)
     }
 
+    /// Returns the values of many keys.
+    ///
+    /// Most leaves of a large map are not in the cache. So all searches take each step together, and
+    /// wait for memory at the same time.
+    pub(crate) fn get_each<Q: Probe<K>>(&self, keys: &[Q]) -> Vec<Option<&V>> {
+        let mut ranges: Vec<_> = keys.iter().map(|key| self.descend(key, |_, _| {})).collect();
+        for _ in 0..NODE_LEN_MAX.next_power_of_two().ilog2() {
+            for (range, key) in ranges.iter_mut().zip(keys) {
+                let (low, high) = range.split_at(range.len() / 2);
+                let is_low = high.first().is_some_and(|(middle, _)| key.cmp_with(middle).is_lt());
+                *range = select_unpredictable(is_low, low, high);
+            }
+        }
+        let found = ranges.into_iter().zip(keys).map(|(range, key)| {
+            let (other, value) = range.first()?;
+            key.cmp_with(other).is_eq().then_some(value)
+        });
+        found.collect()
+    }
+
     /// Returns the number of entries below a key.
     pub(crate) fn rank<Q: Probe<K> + ?Sized>(&self, key: &Q) -> usize {
         let mut below = 0;
@@ -251,6 +272,22 @@ impl<K, V> Map<K, V> {
         K: Ord,
     {
         Iter { map: self, leaf: self.leaf(Node::first_leaf), taken: 0 }
+    }
+
+    /// Iterates over all entries but the first `skip`, in order.
+    pub(crate) fn iter_skipping(&self, mut skip: usize) -> Iter<'_, K, V> {
+        let leaf = self.leaf(|mut node| {
+            while let Node::Inner(children) = node {
+                let mut index = 0;
+                while index + 1 < children.len() && children[index].len <= skip {
+                    skip -= children[index].len;
+                    index += 1;
+                }
+                node = &children[index].node;
+            }
+            node.first_leaf()
+        });
+        Iter { map: self, leaf: leaf.get(skip..).unwrap_or_default(), taken: 0 }
     }
 
     /// Iterates over the entries from a bound on, in order.

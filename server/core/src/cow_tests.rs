@@ -57,6 +57,11 @@ fn check_lookups(map: &Map<u16, u32>, model: &BTreeMap<u16, u32>, key: u16) {
     assert_eq!(map.get(&key), model.get(&key));
     assert_eq!(map.get_entry(&key), model.get_key_value(&key));
     assert_eq!(map.rank(&key), model.range(..key).count());
+    let near: Vec<_> = (0..70).map(|offset| key.wrapping_add(offset)).collect();
+    assert!(map.get_each(&near).into_iter().eq(near.iter().map(|key| model.get(key))));
+    for skip in [map.rank(&key), map.len(), usize::MAX] {
+        assert!(map.iter_skipping(skip).eq(model.iter().skip(skip)));
+    }
     for from in [Bound::Included(&key), Bound::Excluded(&key)] {
         let expected = model.range((from, Bound::Unbounded));
         assert!(map.iter_from(from).eq(expected));

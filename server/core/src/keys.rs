@@ -112,22 +112,40 @@ impl Keys {
         recent
     }
 
-    /// Returns the first `count` names that start with `prefix` and are above `after`, in byte order.
-    ///
-    /// Reads few of the settled ones, because a page that lies ahead passes over most.
-    pub(crate) fn names(&self, prefix: &[u8], after: &[u8], count: usize) -> Vec<&[u8]> {
+    /// Returns `count` of the names that start with `prefix` and are above `after`, in byte order.
+    /// Passes over the first `skip`, without reading them.
+    pub(crate) fn names(
+        &self,
+        prefix: &[u8],
+        after: &[u8],
+        skip: usize,
+        count: usize,
+    ) -> Vec<&[u8]> {
         let from = if after >= prefix { Bound::Excluded(after) } else { Bound::Included(prefix) };
-        let settled = self.names.iter_from(from).map(|(name, ())| &**name);
-        let mut names: Vec<_> = settled.take(count).collect();
-        names.truncate(names.partition_point(|name| name.starts_with(prefix)));
-        let end = names.last().copied().filter(|_| names.len() == count);
-        for name in self.recent.iter().map(|(key, _)| &**key) {
-            if name.starts_with(prefix) && name > after && end.is_none_or(|end| name < end) {
-                names.insert(names.partition_point(|other| *other < name), name);
-            }
-        }
-        names.truncate(count);
-        names
+        let first = self.names.iter_from(from).next();
+        let first = first.map_or(self.names.len(), |(name, ())| self.names.rank(name));
+        let settled_from = |skip: usize| {
+            self.names.iter_skipping(first.saturating_add(skip)).map(|(name, ())| &**name)
+        };
+        let end = settled_from(skip.saturating_add(count)).next();
+        let is_in_reach = |name: &&[u8]| {
+            name.starts_with(prefix) && *name > after && end.is_none_or(|end| *name < end)
+        };
+        let mut recent: Vec<_> =
+            self.recent.iter().map(|(key, _)| &**key).filter(is_in_reach).collect();
+        recent.sort_unstable();
+        // However the recent names lie, at least so many of the skipped ones are settled.
+        let skipped = skip.saturating_sub(recent.len());
+        let names = merge(recent, settled_from(skipped), |a, b| a < b).skip(skip - skipped);
+        names.take(count).take_while(|name| name.starts_with(prefix)).collect()
+    }
+
+    /// Returns the states of keys that are in the table.
+    pub(crate) fn get_each(&self, keys: &[KeyRef<'_>]) -> impl Iterator<Item = &KeyState> {
+        self.settled.get_each(keys).into_iter().zip(keys).map(|(settled, key)| match settled {
+            Some(entry) => &**entry,
+            None => self.get(*key).expect("a key that is not settled is recent"),
+        })
     }
 
     /// Whether listings have this key once, if it is in the table, and no key that is not.
@@ -183,13 +201,18 @@ mod tests {
         assert_eq!(keys.len(), model.len());
         assert!(keys.iter().map(|(key, _)| key).eq(model.iter().cloned()));
         assert!(model.iter().all(|key| keys.get(key).is_some() && keys.is_listed(key)));
+        let all: Vec<_> = model.iter().map(KeyRef::from).collect();
+        let one_by_one = model.iter().filter_map(|key| keys.get(key)).map(core::ptr::from_ref);
+        assert!(keys.get_each(&all).map(core::ptr::from_ref).eq(one_by_one));
         let names: BTreeSet<&[u8]> = model.iter().map(|key| &**key).collect();
         for (prefix, after) in [("", ""), ("1/", ""), ("1/", "1/4"), ("1/1", "0"), ("1/", "2")] {
             let (prefix, after) = (prefix.as_bytes(), after.as_bytes());
             let expected = names.iter().filter(|name| name.starts_with(prefix) && **name > after);
-            for count in [0, 1, 50, usize::MAX] {
-                let names = keys.names(prefix, after, count);
-                assert!(names.iter().eq(expected.clone().take(count)));
+            for skip in [0, 1, 40, 200, 700, 100_000] {
+                for count in [0, 1, 50, usize::MAX] {
+                    let names = keys.names(prefix, after, skip, count);
+                    assert!(names.iter().eq(expected.clone().skip(skip).take(count)));
+                }
             }
         }
     }

@@ -277,15 +277,11 @@ impl State {
         limit: usize,
     ) -> (Vec<KeyInfo>, bool) {
         // One more shows whether the page is the last.
-        let names = self.keys.names(prefix, after, limit.saturating_add(skip + 1));
-        let names = names.get(skip..).unwrap_or_default();
-        // In a loop of their own, the look-ups wait for memory side by side.
-        let look_up = |&name| (name, self.keys.get(KeyRef::new(name)));
-        let entries: Vec<_> = names.iter().take(limit).map(look_up).collect();
-        let (mut page, mut bytes) = (Vec::with_capacity(entries.len()), 0);
-        for (name, entry) in entries {
-            let info =
-                self.describe(name, entry.expect("a listed key is in the table"), LeaseId(0));
+        let names = self.keys.names(prefix, after, skip, limit.saturating_add(1));
+        let keys: Vec<_> = names.iter().take(limit).map(|name| KeyRef::new(name)).collect();
+        let (mut page, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for (name, entry) in names.iter().zip(self.keys.get_each(&keys)) {
+            let info = self.describe(name, entry, LeaseId(0));
             bytes += size_of(&info);
             if bytes > PAGE_BYTES_MAX && !page.is_empty() {
                 return (page, true);
@@ -336,7 +332,7 @@ impl State {
             token: hold.token,
             mode: hold.mode,
             floor: entry.floor_of(hold),
-            label: view.map(|lease| lease.label.text()).unwrap_or_default(),
+            label: view.map(|lease| text(lease.label.as_slice()).into()).unwrap_or_default(),
             value: hold.value.as_slice().to_vec(),
             since_ms: hold.since_ms,
             remaining_ms: None,
