@@ -4,6 +4,7 @@ mod pages;
 
 use std::collections::BTreeMap;
 use std::future::IntoFuture;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
@@ -164,7 +165,7 @@ pub struct ListKeys {
 }
 
 impl ListKeys {
-    /// Lists only keys above this one, to continue an earlier listing.
+    /// Lists only keys above this one, to continue an earlier listing. It must begin with the prefix.
     pub fn after(mut self, key: impl Into<Vec<u8>>) -> Self {
         self.after = key.into();
         self
@@ -188,6 +189,30 @@ impl ListKeys {
         self.freshness = Freshness::Stale;
         self
     }
+
+    /// Passes each key to `take` as it arrives, so a long listing needs little memory. Returns
+    /// whether a limit or `take` has ended the listing early. `take` must not block.
+    ///
+    /// ```no_run
+    /// # async fn count(client: leasehold::Client) -> Result<(), leasehold::Error> {
+    /// use std::ops::ControlFlow;
+    ///
+    /// let mut waiters = 0;
+    /// let jobs = client.list("jobs/").limit(usize::MAX);
+    /// jobs.for_each(|key| {
+    ///     waiters += key.info.waiters_total;
+    ///     ControlFlow::Continue(())
+    /// })
+    /// .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn for_each(
+        self,
+        take: impl FnMut(KeyState) -> ControlFlow<()>,
+    ) -> Result<bool, Error> {
+        pages::merge(&self, take).await
+    }
 }
 
 impl IntoFuture for ListKeys {
@@ -195,7 +220,15 @@ impl IntoFuture for ListKeys {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(pages::merge(self))
+        Box::pin(async move {
+            let mut keys = Vec::new();
+            let keep = |state| {
+                keys.push(state);
+                ControlFlow::Continue(())
+            };
+            let more = self.for_each(keep).await?;
+            Ok(KeyPage { keys, more })
+        })
     }
 }
 

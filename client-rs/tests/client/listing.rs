@@ -1,5 +1,6 @@
 //! Listings of many pages, some of which are asked for ahead.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -39,8 +40,8 @@ fn names(page: KeyPage) -> Vec<String> {
 async fn a_listing_waits_for_fewer_answers_than_it_has_pages() {
     let it = listed(|_| 0).await;
     assert_eq!(names(it.client.list("list/").limit(usize::MAX).await.unwrap()), it.names);
-    // 1, 3, 7 and 2 pages.
-    assert_eq!(it.server.with(|authority| authority.next_pages), 4);
+    // At worst, the pages in flight always arrive together: 1, 3, 8 and 1 of them.
+    assert!(it.server.with(|authority| authority.next_pages) <= 4);
 }
 
 #[tokio::test]
@@ -83,6 +84,41 @@ async fn a_listing_that_is_limited_by_bytes_can_be_continued() {
         }
     }
     assert_eq!(found, it.names);
+}
+
+#[tokio::test]
+async fn keys_are_passed_on_one_by_one_until_the_caller_has_enough() {
+    let it = listed(|_| 0).await;
+    for wanted in [1, 256, 1500, KEYS + 1] {
+        let mut found = Vec::new();
+        let more = it.client.list("list/").limit(usize::MAX).for_each(|state| {
+            found.push(state.info.key);
+            if found.len() == wanted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        assert_eq!(more.await.unwrap(), wanted < KEYS);
+        assert!(found == it.names[..wanted.min(KEYS)], "{wanted}");
+    }
+}
+
+/// Together they want more pages than a client has room for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_listings_of_several_shards_do_not_wait_for_each_other_forever() {
+    let cluster = Cluster::start(Spec { shards: 2, ..calm() }).unwrap();
+    let client = cluster.client().await;
+    let session = client.session(Duration::from_secs(600)).unwrap();
+    // All keys of one shard come first, so the other one's pages wait unused.
+    let name = |n| format!("list/{n:05}");
+    let of_shard = |shard| {
+        let is_there = |name: &String| client.shard_of(name.as_bytes()) == ShardId(shard);
+        (shard * 50_000..).map(name).filter(is_there).take(KEYS / 2).collect::<Vec<_>>()
+    };
+    let held = [of_shard(0), of_shard(1)].concat();
+    let locks = held.iter().map(|name| session.lock(name.as_str()).into_future());
+    let _guards = try_join_all(locks).await.unwrap();
+    let listings = (0..24).map(|_| client.list("list/").limit(usize::MAX).into_future());
+    for page in try_join_all(listings).await.unwrap() {
+        assert!(names(page) == held, "the listing has other keys than are held");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
