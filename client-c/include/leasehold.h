@@ -615,7 +615,8 @@ int leasehold_get(leasehold_client client, const char *key, uint32_t stale, int6
                   leasehold_key_handler handler, void *context, leasehold_error *error);
 
 /* Calls `handler` for the keys that begin with `prefix` and are held or waited for, in byte order:
- * for those above `after`, which may be NULL, and for at most `keys_max`, unless that is 0.
+ * for those above `after`, which is NULL or begins with `prefix`, and for at most `keys_max`, unless
+ * that is 0.
  * A listing above 8 MiB is read in pages, each with its own timeout, and can fail between two. */
 int leasehold_list(leasehold_client client, const char *prefix, const char *after, size_t keys_max,
                    uint32_t stale, int64_t timeout_ms, leasehold_key_handler handler, void *context,

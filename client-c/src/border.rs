@@ -13,6 +13,7 @@ use leasehold_protocol::limits::PERMITS_MAX;
 
 use crate::answer::Laid;
 use crate::error::{self, Failure};
+use crate::key_reports::KeyReports;
 use crate::panic;
 
 const TEXT_LEN: usize = 216;
@@ -164,6 +165,9 @@ pub(crate) struct Lent<T> {
 // SAFETY: the pointers in the report and in a `Laid` lead only into that `Laid`'s own heap memory, which never
 // changes. Its other fields are `Send`.
 unsafe impl Send for Lent<Laid> {}
+
+// SAFETY: its pointers are null, or lead into its own heap memory.
+unsafe impl Send for KeyReports {}
 
 impl<T> Lent<T> {
     pub(crate) const fn new(report: AnswerReport, owner: T) -> Self {

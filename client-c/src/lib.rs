@@ -25,6 +25,7 @@ mod group;
 mod handle;
 mod hold;
 mod keep_alive;
+mod key_reports;
 mod lock;
 mod metrics;
 mod options;

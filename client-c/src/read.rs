@@ -1,6 +1,7 @@
 //! The calls that ask the cluster who holds a key, who waits, and what a grant includes.
 
 use std::ffi::{c_char, c_int, c_void};
+use std::ops::ControlFlow;
 
 use leasehold::Token;
 use leasehold::error::ErrorCode;
@@ -14,6 +15,7 @@ use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::handle::{self, Handle};
 use crate::hold::{BoxFuture, Owned};
+use crate::key_reports::KeyReports;
 use crate::lock::Lock;
 use crate::options::{self, Limit};
 use crate::request::Request;
@@ -25,7 +27,9 @@ fn get(client: Handle<Client>, key: *const c_char, stale: u32) -> Result<Request
     Ok(Request::new(&client, async move {
         let read = get.await?;
         let details = if read.stale { Vec::new() } else { api.waiter_details(&read.info).await? };
-        Ok(Answer { keys: vec![read], details, ..Answer::default() })
+        let mut keys = KeyReports::default();
+        keys.add(&read, &details);
+        Ok(Answer { keys, ..Answer::default() })
     }))
 }
 
@@ -42,7 +46,7 @@ extern "C" fn leasehold_get(
     border::call(error, || {
         let handler = handler.ok_or_else(|| border::null("handler"))?;
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
-        handler(get(client, key, stale)?.lay_out(limit)?.keys.as_ptr(), context);
+        handler(get(client, key, stale)?.lay_out(limit)?.keys().as_ptr(), context);
         Ok(())
     })
 }
@@ -78,9 +82,14 @@ fn listing(
     ))
 }
 
-async fn list(keys: ListKeys) -> Result<Answer, leasehold::Error> {
-    let page = keys.await?;
-    Ok(Answer { keys: page.keys, more: page.more, ..Answer::default() })
+async fn list(listing: ListKeys) -> Result<Answer, leasehold::Error> {
+    let mut keys = KeyReports::default();
+    let add = |read| {
+        keys.add(&read, &[]);
+        ControlFlow::Continue(())
+    };
+    let more = listing.for_each(add).await?;
+    Ok(Answer { keys, more, ..Answer::default() })
 }
 
 #[unsafe(no_mangle)]
@@ -102,10 +111,10 @@ extern "C" fn leasehold_list(
         loop {
             let page =
                 Request::new(&client, list(rest.clone().max_bytes(PAGE_BYTES_MAX))).wait(limit)?;
-            keys_left -= page.keys.len();
-            let last = page.keys.last().filter(|_| page.more && keys_left > 0);
-            let last = last.map(|last| last.info.key.clone());
-            for key in &page.lay_out(&client)?.keys {
+            keys_left -= page.keys.keys.len();
+            let goes_on = page.more && keys_left > 0;
+            let last = if goes_on { page.keys.last_key().map(<[u8]>::to_vec) } else { None };
+            for key in page.lay_out(&client)?.keys() {
                 handler(key, context);
             }
             let Some(last) = last else { return Ok(()) };

@@ -267,7 +267,7 @@ class Client(_library.HasHandle):
         """The keys with a prefix that are held or waited for, in byte order.
 
         prefix: a tenant must name one that it may read
-        after, limit: only keys above this one, and at most so many
+        after, limit: only keys above this one, which must begin with the prefix, and at most so many
         """
         return self._list(prefix, after, limit, stale).wait()
 

@@ -4,9 +4,10 @@ use hyper::Response;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderMap};
 use prost::Message;
+use prost::bytes::BufMut as _;
 use tokio_stream::Stream;
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, EncodeBody};
+use tonic::codec::{BufferSettings, EncodeBody, EncodeBuf, Encoder};
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 use tonic::{Status, Streaming};
 use tonic_prost::{ProstDecoder, ProstEncoder};
@@ -47,7 +48,34 @@ pub(crate) fn one(message: impl Message + 'static) -> Response<Body> {
 pub(crate) fn many<T: Message + 'static>(
     messages: impl Stream<Item = Result<T, Status>> + Send + 'static,
 ) -> Response<Body> {
-    let encoder = ProstEncoder::new(buffers());
+    respond(ProstEncoder::new(buffers()), messages)
+}
+
+/// Returns a response with one message that is encoded already.
+pub(crate) fn encoded(message: Vec<u8>) -> Response<Body> {
+    respond(Verbatim, tokio_stream::once(Ok(message)))
+}
+
+struct Verbatim;
+
+impl Encoder for Verbatim {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&message);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffers()
+    }
+}
+
+fn respond<E: Encoder<Error = Status> + Send + 'static>(
+    encoder: E,
+    messages: impl Stream<Item = Result<E::Item, Status>> + Send + 'static,
+) -> Response<Body> {
     let body = EncodeBody::new_server(encoder, messages, None, <_>::default(), None);
     let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);

@@ -1,5 +1,6 @@
 //! The calls of `leasehold.v1.Locks`. Each runs with the client of its sender.
 
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -8,6 +9,7 @@ use std::time::Duration;
 use hyper::Response;
 use hyper::body::Incoming;
 use leasehold::error::ErrorCode;
+use leasehold::keys::KeyState;
 use leasehold::watch::{Watch, WatchFrom, WatchItem, WatchTarget};
 use leasehold::{Client, Error};
 use leasehold_grpc::watch_request::Target;
@@ -22,7 +24,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::caller::Caller;
-use crate::framing::{many, one, read};
+use crate::framing::{encoded, many, one, read};
 use crate::streams::forward;
 use crate::{messages, status};
 
@@ -78,7 +80,7 @@ pub(crate) async fn call(
             let GetRequest { key } = read(body).await?;
             client.get(key).await.map(|state| one(messages::key(state.info)))
         }
-        "List" => list(client, read(body).await?).await.map(one),
+        "List" => list(client, read(body).await?).await.map(encoded),
         "Watch" => {
             let items = watch(client, read(body).await?);
             items.map(|items| many(forward(Arc::clone(caller), items)))
@@ -94,20 +96,25 @@ pub(crate) async fn call(
     response.map_err(status::of)
 }
 
-async fn list(client: &Client, request: ListRequest) -> Result<ListResponse, Error> {
+/// Returns an encoded `ListResponse`, which takes a fraction of the memory of its keys.
+async fn list(client: &Client, request: ListRequest) -> Result<Vec<u8>, Error> {
     let ListRequest { prefix, after, limit } = request;
     let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit };
-    let page =
-        client.list(prefix).after(after).limit(limit as usize).max_bytes(LIST_BYTES_MAX).await?;
-    // Slots take more bytes in a message than in memory.
-    let (found, mut bytes) = (page.keys.len(), 0);
-    let keys = page.keys.into_iter().map(|state| messages::key(state.info));
-    let fitting = keys.take_while(|key| {
-        bytes += key.encoded_len();
-        bytes <= LIST_BYTES_MAX
-    });
-    let keys: Vec<_> = fitting.collect();
-    Ok(ListResponse { more: page.more || keys.len() < found, keys })
+    // Protobuf reads messages that follow each other as one, and joins their lists.
+    let mut response = Vec::new();
+    let add = |state: KeyState| {
+        let part = ListResponse { keys: vec![messages::key(state.info)], more: false };
+        let len_before = response.len();
+        part.encode(&mut response).expect("a vector grows");
+        if response.len() > LIST_BYTES_MAX {
+            response.truncate(len_before);
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    };
+    let more = client.list(prefix).after(after).limit(limit as usize).for_each(add).await?;
+    ListResponse { keys: Vec::new(), more }.encode(&mut response).expect("a vector grows");
+    Ok(response)
 }
 
 fn watch(client: &Client, request: WatchRequest) -> Result<Watched, Error> {

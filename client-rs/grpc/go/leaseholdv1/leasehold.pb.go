@@ -1044,7 +1044,7 @@ type ListRequest struct {
 
 	// Empty for all keys.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// Lists only keys above this one.
+	// Lists only keys above this one, which must begin with the prefix.
 	After string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
 	// The most keys to return. Default 100. A reply has less than 4 MiB.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`

@@ -270,11 +270,28 @@ METHOD(jint, leave, jlong group) { return c.leave(HANDLE(group, group), NULL); }
 
 /* ---- Reads ---------------------------------------------------------------------------------- */
 
+/* The array for a text that is often the same as the one before. Each call into the JVM is slow. */
+typedef struct {
+    jbyteArray array;
+    const char *bytes;
+    size_t len;
+} repeated;
+
+/* Returns NULL if there is no memory. */
+static jbyteArray array_again(JNIEnv *env, repeated *last, const char *bytes, size_t len) {
+    if (last->array == NULL || last->len != len || memcmp(last->bytes, bytes, len) != 0) {
+        (*env)->DeleteLocalRef(env, last->array);
+        *last = (repeated){array_of(env, bytes, len), bytes, len};
+    }
+    return last->array;
+}
+
 /* A Listing and its methods. */
 typedef struct {
     JNIEnv *env;
     jobject object;
     jmethodID add_claim, add_key;
+    repeated label, value;
 } listing;
 
 static bool find_methods(listing *into) {
@@ -285,19 +302,17 @@ static bool find_methods(listing *into) {
     return into->add_key != NULL;
 }
 
-static void add_claim(const listing *into, const leasehold_claim *claim, jboolean holds) {
+static void add_claim(listing *into, const leasehold_claim *claim, jboolean holds) {
     JNIEnv *env = into->env;
-    jbyteArray label = array_of(env, claim->label, claim->label_len);
-    jbyteArray value = array_of(env, claim->value, claim->value_len);
-    if (value != NULL)
-        (*env)->CallVoidMethod(env, into->object, into->add_claim, holds, label, (jlong)claim->token,
-                               value, claim->shared != 0, (jint)claim->permits,
-                               (jlong)claim->since_unix_ms, (jlong)claim->remaining_ms);
-    (*env)->DeleteLocalRef(env, label);
-    (*env)->DeleteLocalRef(env, value);
+    jbyteArray label = array_again(env, &into->label, claim->label, claim->label_len);
+    jbyteArray value = array_again(env, &into->value, claim->value, claim->value_len);
+    if (has_thrown(env)) return;
+    (*env)->CallVoidMethod(env, into->object, into->add_claim, holds, label, (jlong)claim->token, value,
+                           claim->shared != 0, (jint)claim->permits, (jlong)claim->since_unix_ms,
+                           (jlong)claim->remaining_ms);
 }
 
-static void add_key(const listing *into, const leasehold_key *key) {
+static void add_key(listing *into, const leasehold_key *key) {
     JNIEnv *env = into->env;
     for (size_t i = 0; i < key->holders_len; i++) add_claim(into, &key->holders[i], JNI_TRUE);
     for (size_t i = 0; i < key->waiters_len; i++) add_claim(into, &key->waiters[i], JNI_FALSE);

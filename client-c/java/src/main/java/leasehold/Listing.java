@@ -5,12 +5,34 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.Function;
 
 /** Copies the keys of an answer. The shim adds the claims of each key, and then the key. */
 final class Listing {
     private final List<Key> keys = new ArrayList<>();
     private final List<Claim> holders = new ArrayList<>();
     private final List<Claim> waiters = new ArrayList<>();
+    private final Repeated labels = new Repeated(Text::decode);
+    private final Repeated values = new Repeated(Text::pack);
+
+    /** Makes one string for a run of equal texts, which the shim passes as the same array. */
+    private static final class Repeated {
+        private final Function<byte[], String> convert;
+        private byte[] lastBytes;
+        private String lastText;
+
+        Repeated(Function<byte[], String> convert) {
+            this.convert = convert;
+        }
+
+        String of(byte[] bytes) {
+            if (bytes != lastBytes) {
+                lastText = convert.apply(bytes);
+                lastBytes = bytes;
+            }
+            return lastText;
+        }
+    }
 
     private Listing() {}
 
@@ -23,10 +45,12 @@ final class Listing {
 
     private void addClaim(boolean holds, byte[] label, long token, byte[] value, boolean shared,
             int permits, long sinceMillis, long remainingMillis) {
-        var since = Optional.of(sinceMillis).filter(it -> it != 0).map(Instant::ofEpochMilli);
-        var remaining = Optional.of(remainingMillis).filter(it -> it >= 0).map(Duration::ofMillis);
-        (holds ? holders : waiters).add(new Claim(
-                Text.decode(label), token, Text.pack(value), shared, permits, since, remaining));
+        Optional<Instant> since =
+                sinceMillis == 0 ? Optional.empty() : Optional.of(Instant.ofEpochMilli(sinceMillis));
+        Optional<Duration> remaining =
+                remainingMillis < 0 ? Optional.empty() : Optional.of(Duration.ofMillis(remainingMillis));
+        (holds ? holders : waiters).add(
+                new Claim(labels.of(label), token, values.of(value), shared, permits, since, remaining));
     }
 
     private void addKey(byte[] key, int holdersTotal, int waitersTotal, int capacity, int delays) {
