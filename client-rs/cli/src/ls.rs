@@ -1,9 +1,11 @@
 //! `ls [PREFIX]`.
 
+use std::borrow::Cow;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use leasehold::keys::{Holder, KeyState};
+use leasehold_input::show::printable;
 
 use super::exit::CliError;
 use super::get::age;
@@ -50,9 +52,16 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     };
     if options.json { array.end() } else { shown.print() }?;
     if more {
-        hint(&format!("more keys follow: --after {after}"));
+        hint(&continuation(&after));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says how to go on after a key. The key is quoted, because people paste this into a shell.
+fn continuation(last: &str) -> String {
+    let shown = printable(last);
+    let quoted = shlex::try_quote(&shown).expect("a printable text has no byte 0");
+    format!("more keys follow: --after {quoted}")
 }
 
 /// The lines of a listing so far. Its keys are not kept, because they can be large.
@@ -91,16 +100,32 @@ fn add_rows(table: &mut Table, keys: &[KeyState]) {
     for KeyState { info, .. } in keys {
         let first = info.holders.first();
         let of_first = |text: fn(&Holder) -> String| first.map_or_else(|| "-".to_owned(), text);
-        let others = match info.holders_total {
-            0 | 1 => String::new(),
-            total => format!(" and {} more", total - 1),
+        let label = first.map_or("-", |holder| &holder.label);
+        let held_by: Cow<'_, str> = match info.holders_total {
+            0 | 1 => label.into(),
+            total => format!("{label} and {} more", total - 1).into(),
         };
         table.row([
-            info.key.clone(),
-            of_first(|holder| holder.label.clone()) + &others,
-            of_first(|holder| holder.token.to_string()),
-            of_first(|holder| lasted(holder.since_ms)),
-            info.waiters_total.to_string(),
+            info.key.as_str(),
+            &held_by,
+            &of_first(|holder| holder.token.to_string()),
+            &of_first(|holder| lasted(holder.since_ms)),
+            &info.waiters_total.to_string(),
         ]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::continuation;
+
+    #[test]
+    fn a_shell_reads_the_key_of_a_continuation_as_one_word() {
+        assert_eq!(continuation("jobs/7"), "more keys follow: --after jobs/7");
+        for key in ["a b", "$(echo x); *", "it's \"é\"", "a\\b `c`"] {
+            let word = continuation(key).replace("more keys follow: --after", "printf '<%s>'");
+            let shell = std::process::Command::new("sh").args(["-c", &word]).output().unwrap();
+            assert_eq!(String::from_utf8(shell.stdout).unwrap(), format!("<{key}>"));
+        }
     }
 }

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::io::{IsTerminal, Stdout, Write, stderr, stdout};
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
@@ -79,24 +80,47 @@ fn is_dumb() -> bool {
     std::env::var_os("TERM").is_none_or(|term| term == "dumb")
 }
 
-/// Rows in aligned columns under a header.
-#[derive(Debug)]
+/// As `printable`, but without a copy of a text that needs no change.
+pub(super) fn into_printable(text: String) -> String {
+    match printable(&text) {
+        Cow::Owned(escaped) => escaped,
+        Cow::Borrowed(_) => text,
+    }
+}
+
+/// Rows in aligned columns under a header. A listing has very many, so all cells share one text.
+#[derive(Debug, Default)]
 pub(super) struct Table {
-    /// The header is the first.
-    rows: Vec<Vec<String>>,
+    text: String,
+    /// The header's come first.
+    cells: Vec<Cell>,
+    /// The width of each column.
+    widths: Vec<usize>,
+}
+
+#[derive(Debug)]
+struct Cell {
+    column: usize,
+    /// Where it is in the table's text.
+    place: Range<usize>,
+    width: usize,
 }
 
 impl Table {
     pub(super) fn new(header: &[&str]) -> Self {
-        Self { rows: vec![header.iter().map(|&name| name.to_owned()).collect()] }
+        let mut table = Self { widths: vec![0; header.len()], ..Self::default() };
+        table.row(header);
+        table
     }
 
-    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let shown = |cell: String| match printable(&cell) {
-            Cow::Owned(escaped) => escaped,
-            Cow::Borrowed(_) => cell,
-        };
-        self.rows.push(cells.into_iter().map(shown).collect());
+    pub(super) fn row(&mut self, cells: impl IntoIterator<Item: AsRef<str>>) {
+        for (column, (widest, cell)) in self.widths.iter_mut().zip(cells).enumerate() {
+            let (shown, start) = (printable(cell.as_ref()), self.text.len());
+            let width = if shown.is_ascii() { shown.len() } else { shown.width() };
+            self.text.push_str(&shown);
+            self.cells.push(Cell { column, place: start..self.text.len(), width });
+            *widest = width.max(*widest);
+        }
     }
 
     pub(super) fn print(&self) -> Result<(), CliError> {
@@ -106,19 +130,17 @@ impl Table {
     }
 
     fn lines(&self) -> Vec<String> {
-        let len = |cell: &String| cell.width();
-        let widest = |column| self.rows.iter().filter_map(|row| row.get(column)).map(len).max();
-        let widths: Vec<usize> = (0..self.rows[0].len()).filter_map(widest).collect();
-        let line = |row: &Vec<String>| {
-            let mut line = String::with_capacity(widths.iter().map(|width| width + 2).sum());
-            for (cell, width) in row.iter().zip(&widths) {
-                line.push_str(cell);
-                line.extend(std::iter::repeat_n(' ', width - len(cell) + 2));
+        let blank = " ".repeat(self.widths.iter().map(|width| width + 2).sum());
+        let line = |row: &[Cell]| {
+            let mut line = String::with_capacity(blank.len());
+            for cell in row {
+                line.push_str(&self.text[cell.place.clone()]);
+                line.push_str(&blank[..self.widths[cell.column] - cell.width + 2]);
             }
-            line.truncate(line.trim_end().len());
+            line.truncate(line.trim_ascii_end().len());
             line
         };
-        self.rows.iter().map(line).collect()
+        self.cells.chunk_by(|_, next| next.column > 0).map(line).collect()
     }
 }
 

@@ -2,8 +2,11 @@
 //!
 //! The fields are in alphabetical order, as those of a `Value` are.
 
+use std::ops::ControlFlow;
+
+use leasehold::Error;
 use leasehold::ids::{Revision, ShardId};
-use leasehold::keys::{Holder, KeyInfo, KeyPage, KeyState, slots_of};
+use leasehold::keys::{Holder, KeyInfo, KeyState, ListKeys, slots_of};
 use leasehold_input::show::hex;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -118,16 +121,16 @@ impl<'a> Held<'a> {
     }
 }
 
-/// Returns a pipe's reply to `ls`.
-pub(crate) fn reply(id: &Value, page: &KeyPage) -> String {
-    #[derive(Serialize)]
-    struct Reply<'a> {
-        id: &'a Value,
-        keys: Vec<Key<'a>>,
-        more: bool,
-        ok: bool,
-    }
-    let reply =
-        Reply { id, keys: page.keys.iter().map(Key::of).collect(), more: page.more, ok: true };
-    serde_json::to_string(&reply).expect("its maps have texts as keys")
+/// Returns a pipe's reply to `ls`. Each key is written while later ones are on their way.
+pub(crate) async fn reply(id: &Value, listing: ListKeys) -> Result<String, Error> {
+    let mut line = format!(r#"{{"id":{id},"keys":["#).into_bytes();
+    let mut separator: &[u8] = b"";
+    let write = |read| {
+        line.extend_from_slice(std::mem::replace(&mut separator, b","));
+        serde_json::to_writer(&mut line, &Key::of(&read)).expect("its maps have texts as keys");
+        ControlFlow::Continue(())
+    };
+    let more = listing.for_each(write).await?;
+    line.extend_from_slice(format!(r#"],"more":{more},"ok":true}}"#).as_bytes());
+    Ok(String::from_utf8(line).expect("JSON is UTF-8"))
 }

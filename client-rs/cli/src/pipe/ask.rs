@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 use leasehold::ids::{LeaseId, NodeId, ShardId};
-use leasehold::keys::KeyPage;
+use leasehold::keys::ListKeys;
 use leasehold::{Client, Error, Token};
 use serde_json::{Value, json};
 
@@ -24,13 +24,14 @@ const PAGE_BYTES_MAX: usize = 8 << 20;
 /// What a request is answered with.
 pub(super) enum Answer {
     Object(Value),
-    /// As a `Value`, a page would take ten times as long to write.
-    Keys(KeyPage),
+    /// The whole reply, with its `id`. As a `Value`, a listing would take ten times as long to write.
+    Line(String),
 }
 
 pub(super) async fn answer(
     client: &Client,
     options: &Options,
+    id: &Value,
     ask: Ask,
 ) -> Result<Answer, CliError> {
     let admin = client.admin();
@@ -58,7 +59,7 @@ pub(super) async fn answer(
             client.request_release(ask.key, token, &ask.why, within).await?;
             json!({ "ok": true, "token": token.0 })
         }
-        Ask::Ls(ls) => return list(client, &ls).await.map(Answer::Keys),
+        Ask::Ls(ls) => return Ok(Answer::Line(json::keys::reply(id, listing(client, &ls)).await?)),
         Ask::Sessions(of) => {
             let (shard, after) = (ShardId(of.shard), LeaseId(of.after));
             let page = admin.sessions().after(shard, after).limit(page(of.limit)?).await?;
@@ -85,11 +86,11 @@ fn page(limit: Option<NonZeroU32>) -> Result<usize, CliError> {
     Ok(limit as usize)
 }
 
-async fn list(client: &Client, ls: &Ls) -> Result<KeyPage, CliError> {
+fn listing(client: &Client, ls: &Ls) -> ListKeys {
     let limit = ls.limit.map_or(PAGE_MAX, NonZeroU32::get);
     let list = client.list(&*ls.prefix).after(&*ls.after).limit(limit as usize);
     let list = list.max_bytes(PAGE_BYTES_MAX);
-    Ok(if ls.stale { list.stale() } else { list }.await?)
+    if ls.stale { list.stale() } else { list }
 }
 
 async fn force_release(client: &Client, force: ForceRelease) -> Result<Value, CliError> {

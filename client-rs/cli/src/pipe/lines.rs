@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::super::beside;
 use super::super::exit::CliError;
+use super::super::output::into_printable;
 
 /// Longest line of input, in bytes.
 pub(super) const LINE_LEN_MAX: u64 = 64 * 1024;
@@ -33,12 +34,12 @@ pub(super) async fn write(
     patience: Duration,
     abandoned: Arc<Notify>,
 ) -> Result<(), CliError> {
-    while let Some(mut line) = lines.recv().await {
-        let mut text = String::new();
-        loop {
+    while let Some(line) = lines.recv().await {
+        let mut text = into_printable(line) + "\n";
+        while text.len() < PIECE_LEN
+            && let Ok(line) = lines.try_recv()
+        {
             text.extend([&printable(&line), "\n"]);
-            let Some(Ok(next)) = (text.len() < PIECE_LEN).then(|| lines.try_recv()) else { break };
-            line = next;
         }
         let has_moved = Arc::new(AtomicBool::new(false));
         let moving = Arc::clone(&has_moved);

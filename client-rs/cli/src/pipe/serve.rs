@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
-use leasehold::keys::KeyPage;
 use leasehold::lock::{MultiGuard, QueuePositions};
 use leasehold::watch::WatchTarget;
 use leasehold::{Client, Error, Guard, Session};
@@ -44,7 +43,7 @@ const LINES_MAX: usize = 1024;
 /// What a request's task ends with, unless it fails.
 enum Done {
     Reply(Value),
-    Listed(KeyPage),
+    Line(String),
     Granted(Granted),
     GrantedAll(GrantedAll),
     /// And whether requests to release them are reported.
@@ -180,8 +179,12 @@ pub(super) async fn run(
 
 impl Pipe {
     async fn say(&self, line: impl ToString) {
+        self.send(line.to_string()).await;
+    }
+
+    async fn send(&self, line: String) {
         // The writer ends only when the caller has stopped listening.
-        let _ = self.out.send(line.to_string()).await;
+        let _ = self.out.send(line).await;
     }
 
     /// Returns at the end of the input or of the output.
@@ -302,10 +305,10 @@ impl Pipe {
             }
             Op::Ask(ask) => {
                 let (client, options) = (self.client.clone(), self.options.clone());
-                self.spawn(id, None, async move {
-                    Ok(match answer(&client, &options, ask).await {
+                self.spawn(id.clone(), None, async move {
+                    Ok(match answer(&client, &options, &id, ask).await {
                         Ok(Answer::Object(reply)) => Done::Reply(reply),
-                        Ok(Answer::Keys(page)) => Done::Listed(page),
+                        Ok(Answer::Line(line)) => Done::Line(line),
                         Err(error) => Done::Reply(error.to_json()),
                     })
                 });
@@ -468,7 +471,7 @@ impl Pipe {
         match done {
             Err(error) => self.refuse(&id, &error).await,
             Ok(Done::Reply(reply)) => self.reply(&id, reply).await,
-            Ok(Done::Listed(page)) => self.say(json::keys::reply(&id, &page)).await,
+            Ok(Done::Line(line)) => self.send(line).await,
             Ok(Done::Changing(operation)) => {
                 self.reply(&id, json!({ "ok": true, "operation": operation })).await;
                 self.follow(operation);
