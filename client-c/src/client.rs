@@ -60,12 +60,16 @@ impl Client {
         self.fault.get().is_some()
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
     /// Whether calls may still use it; else why not.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if let Some(panic) = self.fault.get() {
             return Err(Failure::new(error::LIBRARY_FAULT, format!("close this client: {panic}")));
         }
-        if self.closed.load(Ordering::SeqCst) {
+        if self.is_closed() {
             return Err(Failure::new(error::BAD_HANDLE, "the client was closed"));
         }
         Ok(())

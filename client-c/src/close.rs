@@ -110,7 +110,7 @@ async fn stay(client: Arc<Client>, ttl: Duration) {
 #[inline]
 pub(crate) fn note_release(lock: &Lock, limit: Limit) {
     let client = &lock.client;
-    if !client.closed.load(Ordering::SeqCst) || !client.outlasting.ids().contains(&lock.id) {
+    if !client.is_closed() || !client.outlasting.ids().contains(&lock.id) {
         return;
     }
     // The caller hears of the loss, and an unconfirmed lock expires by itself.

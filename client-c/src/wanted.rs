@@ -59,7 +59,9 @@ extern "C" fn leasehold_await_wanted(
     border::call(error, || {
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         let lock = handle::find(lock)?;
-        listen(&lock)?;
-        lock.wait_wanted(limit)
+        let waited = listen(&lock).and_then(|()| lock.wait_wanted(limit));
+        // A lock may outlast its client, whose close refuses calls a moment before it ends the hold.
+        let is_lost_by_close = lock.client.is_closed() && !lock.client.is_broken();
+        waited.map_err(|it| if is_lost_by_close { Failure::of(error::SESSION_CLOSED) } else { it })
     })
 }

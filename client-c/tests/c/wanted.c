@@ -86,7 +86,10 @@ int main(int argc, char **argv) {
     OK(leasehold_release(next, 0, &error));
     CHECK(was_ended(&it));
     start(&it, lock_of(rival, "wanted/e"));
+    lock = lock_of(rival, "wanted/f");
+    leasehold_outlast_close(lock);
     OK(leasehold_close(other, LEASEHOLD_FOREVER, &error));
+    FAILS(LEASEHOLD_SESSION_CLOSED, leasehold_await_wanted(lock, 0, &error));
     /* The listener uses the lock, unless it had not come that far. */
     CHECK(was_ended(&it) || it.code == LEASEHOLD_SESSION_CLOSED);
     return 0;
