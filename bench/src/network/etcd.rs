@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
+use etcd_client::{Client, ConnectOptions, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 use leasehold_harness::clock::Deadline;
+use leasehold_harness::keys::Keys;
 use leasehold_harness::loop_disk::LoopDisk;
 use leasehold_harness::network::{Host, Network};
 use leasehold_harness::process::Process;
@@ -19,8 +20,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::{CLIENT, Holder, Service, Setup};
+use crate::compare::grpc::client_tls;
 use crate::compare::peers::etcd::{
-    LEADER_CHANGES, Owner, PROGRAM, counter, is_healthy, leads, name, start_node,
+    LEADER_CHANGES, Owner, PROGRAM, counter, is_healthy, leads, name, start_node, tls_flags,
 };
 use crate::compare::peers::wait_ready;
 use crate::load::tasks::Locker as _;
@@ -28,6 +30,7 @@ use crate::storage::Disks;
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+const ENCRYPTED_PORT: u16 = 2381;
 /// The pause before a broken stream of renewals is opened again, as in etcd's own client.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -37,11 +40,21 @@ pub(super) struct Etcd {
     disks: Vec<LoopDisk>,
     storage: Option<Disks>,
     network: Network,
+    keys: Option<Keys>,
     dir: TempDir,
 }
 
 fn address(id: u64, port: u16) -> SocketAddr {
     (Host::Node(id).ip(), port).into()
+}
+
+/// Returns keys whose server certificate is valid for every node.
+fn keys_for(nodes: u64) -> io::Result<Keys> {
+    let hosts: Vec<_> = (1..=nodes).map(|id| Host::Node(id).ip().to_string()).collect();
+    let keys = Keys::temporary(PROGRAM)?;
+    let order = ["create-gateway"].into_iter().chain(hosts.iter().map(String::as_str));
+    keys.make(&order.collect::<Vec<_>>())?;
+    Ok(keys)
 }
 
 impl Etcd {
@@ -87,6 +100,7 @@ impl Service for Etcd {
             disks: Vec::new(),
             storage: setup.disks()?,
             network: Network::routed(ids().map(Host::Node).chain([CLIENT]), setup.layout)?,
+            keys: setup.is_secure.then(|| keys_for(setup.nodes)).transpose()?,
             dir: tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?,
         };
         let nodes: Vec<_> =
@@ -97,7 +111,11 @@ impl Service for Etcd {
             if setup.loop_disks {
                 etcd.disks.push(LoopDisk::mount(&dir.join("data"))?);
             }
-            let process = etcd.at(id, |_| start_node(&nodes, index, &dir, &[]))??;
+            let flags = match &etcd.keys {
+                Some(keys) => tls_flags(&nodes, index, address(id, ENCRYPTED_PORT), keys)?,
+                None => Vec::new(),
+            };
+            let process = etcd.at(id, |_| start_node(&nodes, index, &dir, &flags))??;
             etcd.processes.push(process);
         }
         wait_ready(PROGRAM, || ids().all(|id| etcd.at(id, is_healthy).unwrap_or(false)))?;
@@ -134,7 +152,10 @@ impl Service for Etcd {
     }
 
     async fn connect(&self, leader: u64) -> Result<Owner, String> {
-        let client = Client::connect([address(leader, CLIENT_PORT).to_string()], None).await;
+        let tls = self.keys.as_ref().map(client_tls).transpose().map_err(|it| it.to_string())?;
+        let port = if tls.is_some() { ENCRYPTED_PORT } else { CLIENT_PORT };
+        let options = tls.map(|tls| ConnectOptions::new().with_tls(tls));
+        let client = Client::connect([address(leader, port).to_string()], options).await;
         Owner::new(client.map_err(name)?, false).await
     }
 }

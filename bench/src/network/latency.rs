@@ -43,7 +43,7 @@ pub struct Options {
     /// The nodes' storage, instead of the temporary directory.
     #[arg(long, value_enum)]
     storage: Option<Kind>,
-    /// Give Leasehold encryption, certificates and permissions. etcd stays without them.
+    /// Give each system encryption and client certificates. Leasehold also checks permissions.
     #[arg(long)]
     tls: bool,
     /// Number of rounds; each measures all combinations.

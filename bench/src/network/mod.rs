@@ -72,7 +72,7 @@ struct Setup {
     loop_disks: bool,
     /// Other storage than the temporary directory.
     storage: Option<Kind>,
-    /// Whether Leasehold has TLS and permissions. etcd never has.
+    /// Whether the systems have TLS and client certificates. Leasehold then also checks permissions.
     is_secure: bool,
 }
 

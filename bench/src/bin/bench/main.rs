@@ -310,8 +310,8 @@ fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
         std::fs::write(path, &json)?;
     }
     let mut results = report.markdown.clone();
-    for goal in &report.missed_goals {
-        let _ = writeln!(results, "Missed: {goal}.\n");
+    if !report.missed_goals.is_empty() {
+        let _ = writeln!(results, "Missed: {}.\n", report.missed_goals.join("; "));
     }
     if let Some(page) = &cli.common.page {
         charts::draw(&json, &page.with_file_name("../images"))?;

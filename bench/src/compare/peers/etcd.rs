@@ -77,7 +77,7 @@ impl Etcd {
 }
 
 /// Returns flags that replace those of `start_node`. The nodes make their certificates for each other.
-fn tls_flags(
+pub(crate) fn tls_flags(
     nodes: &[(SocketAddr, SocketAddr)],
     id: usize,
     encrypted: SocketAddr,
