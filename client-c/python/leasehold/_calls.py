@@ -11,11 +11,18 @@ from typing import Any, cast
 
 from . import _library, _waiting
 from ._errors import Error
-from ._events import Dispatcher, on_loop
+from ._events import Dispatcher, Event, on_loop
 from ._keys import Key, keys_of
 
 _DEADLINE, _PENDING = 408, 605
 _Answer = ctypes.POINTER(_library.AnswerReport)
+
+
+def _unanswered(code: int) -> Error:
+    """The request goes on, so it may still take effect."""
+    error = _library.error_of(code)
+    error.applied = None
+    return error
 
 
 class Call[Result]:
@@ -53,25 +60,25 @@ class Call[Result]:
                     if error.code != _PENDING:
                         raise
                 if end is not None and time.monotonic() > end:
-                    raise _library.error_of(_DEADLINE)
+                    raise _unanswered(_DEADLINE)
         finally:
             _library.call_end(self._handle, None)
 
     async def wait_async(self, seconds: float | None = None) -> Result:
         """Like `wait`."""
         loop = asyncio.get_running_loop()
-        answered = loop.create_future()
+        # Gets the code to report if there is no answer. A close ends the events before the calls.
+        woken: asyncio.Future[int] = loop.create_future()
 
-        def wake(_event: object = None) -> None:
-            if not answered.done():
-                answered.set_result(None)
+        def wake(event: Event | None = None) -> None:
+            if not woken.done():
+                woken.set_result(_DEADLINE if event is None else event.code)
 
         number = self._dispatcher.add(on_loop(loop, wake))
         timer = None if seconds is None else loop.call_later(seconds, wake)
         try:
             self._begin(*self._arguments, number, self._handle)
-            await answered
-            return await self._finish_async(self._take_now())
+            return await self._finish_async(self._take_now(await woken))
         finally:
             if timer is not None:
                 timer.cancel()
@@ -83,11 +90,11 @@ class Call[Result]:
     async def _finish_async(self, read: Any) -> Result:
         return self._finish(read)
 
-    def _take_now(self) -> Any:
+    def _take_now(self, code_if_unanswered: int) -> Any:
         try:
             return self._take(0)
         except Error as error:
-            raise _library.error_of(_DEADLINE) if error.code == _PENDING else error from None
+            raise _unanswered(code_if_unanswered) if error.code == _PENDING else error from None
 
     def _take(self, timeout_ms: int) -> Any:
         if self._read is None:

@@ -6,7 +6,7 @@ from unittest import mock
 
 import leasehold
 
-from cluster import PATIENCE, connect, enter, is_held
+from cluster import PATIENCE, connect, enter, frozen, is_held
 
 
 class Asyncio(unittest.IsolatedAsyncioTestCase):
@@ -137,6 +137,18 @@ class Asyncio(unittest.IsolatedAsyncioTestCase):
                 break
         await asyncio.gather(*tasks)
         self.assertEqual(list(dict.fromkeys(filter(None, seen))), [b"first", b"second"])
+
+    async def test_a_call_that_a_close_overtakes_has_an_unknown_outcome(self) -> None:
+        lock = await self.client.lock("asyncio/close").acquire_async()
+        # A close ends the events a moment before it answers the calls. This prolongs that moment.
+        pending = leasehold.Error("the call has no answer yet", 605)
+        with frozen(), mock.patch("leasehold._library.await_call", side_effect=pending):
+            change = asyncio.create_task(lock.set_value_async("new"))
+            await asyncio.sleep(0)
+            await self.client.close_async(0)
+            with self.assertRaises(leasehold.Closed) as raised:
+                await change
+        self.assertIsNone(raised.exception.applied)
 
 
 class EndedLoop(unittest.TestCase):
