@@ -146,7 +146,8 @@ final class SickJvmTest extends Fixture {
                     delivered.countDown();
                 });
             }
-            busy.get(key);
+            // Gives them time to arrive. A slow call of the busy client would wait for its event thread.
+            other.lock(key + "/later").close();
             gate.complete(null);
             delivered.await();
             lock.check();
