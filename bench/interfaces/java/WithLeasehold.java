@@ -15,8 +15,7 @@ record WithLeasehold(Client client) {
                 var features = Set.of("lock", "queue", "get", "list", "value", "min-hold", "watch");
                 Jobs.serve(features, Jobs.onThreads(it::task));
             } else {
-                Jobs.serve(Set.of("lock", "queue", "get", "list", "min-hold"),
-                        (job, key) -> Jobs.chain(job, step -> it.stepAsync(job, key, step)));
+                Jobs.serve(Set.of("lock", "queue", "get", "list", "value", "min-hold"), it::taskAsync);
             }
         }
     }
@@ -54,6 +53,15 @@ record WithLeasehold(Client client) {
             }
         }
         return items;
+    }
+
+    private CompletableFuture<Integer> taskAsync(Jobs.Job job, String key) {
+        if (!job.feature().equals("value")) {
+            return Jobs.chain(job, step -> stepAsync(job, key, step));
+        }
+        return client.lockAsync(key).thenCompose(held ->
+                Jobs.chain(job, step -> held.setValueAsync(job.value()).thenApply(done -> 1))
+                        .thenCompose(items -> held.closeAsync().thenApply(done -> items)));
     }
 
     private CompletableFuture<Integer> stepAsync(Jobs.Job job, String key, int step) {

@@ -28,8 +28,7 @@ record WithEtcd(Client client, KV kv, long lease) {
         if (args[0].equals("threads")) {
             Jobs.serve(features, Jobs.onThreads(it::task));
         } else {
-            Jobs.serve(Set.of("lock", "queue", "get", "list", "min-hold"), (job, key) ->
-                    it.forTask(job).thenCompose(own -> Jobs.chain(job, step -> own.step(job, key, step))));
+            Jobs.serve(Set.of("lock", "queue", "get", "list", "value", "min-hold"), it::taskAsync);
         }
         System.exit(0);
     }
@@ -72,6 +71,14 @@ record WithEtcd(Client client, KV kv, long lease) {
                     .thenCompose(lock -> client.getLockClient().unlock(lock.getKey())).thenApply(done -> 1);
             default -> acquire(key).thenCompose(taken -> kv.delete(bytes(key)).thenApply(done -> taken));
         };
+    }
+
+    private CompletableFuture<Integer> taskAsync(Jobs.Job job, String key) {
+        if (!job.feature().equals("value")) {
+            return forTask(job).thenCompose(own -> Jobs.chain(job, step -> own.step(job, key, step)));
+        }
+        return acquire(key).thenCompose(taken -> Jobs.chain(job, step -> step(job, key, step)))
+                .thenCompose(items -> kv.delete(bytes(key)).thenApply(done -> items));
     }
 
     private int task(Jobs.Job job, String key) throws Exception {

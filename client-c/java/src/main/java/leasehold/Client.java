@@ -245,7 +245,7 @@ public final class Client implements AutoCloseable {
                 .begin(receiver -> Native.beginList(handle, encoded, receiver));
     }
 
-    private static <T> CompletableFuture<T> futureOf(Supplier<Call<T>> begin) {
+    static <T> CompletableFuture<T> futureOf(Supplier<Call<T>> begin) {
         try {
             return begin.get().future();
         } catch (RuntimeException e) {

@@ -4,6 +4,7 @@ import java.nio.CharBuffer;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.function.Supplier;
 
 /**
@@ -184,14 +185,34 @@ public final class Lock extends Hold implements AutoCloseable {
         byte[] copy = Objects.requireNonNull(value, "value").clone();
         check();
         Threads.checkInterrupt();
-        byte[] key = Text.encode(key());
         try {
-            new Call<Void>(client.dispatcher, key, null)
-                    .begin(receiver -> Native.beginSetValue(handle, key, copy, receiver)).await();
+            beginSetValue(copy).await();
         } catch (LeaseholdException e) {
-            check(); // The end of the lock explains any failure.
-            throw e;
+            throw explained(e);
         }
+    }
+
+    /**
+     * {@return a future for {@link #setValue(String)}} At most 16 changes of a lock may be open.
+     * @param value at most 4,096 bytes in UTF-8
+     */
+    public CompletableFuture<Void> setValueAsync(String value) {
+        return setValueAsync(Arguments.encoded("value", value));
+    }
+
+    /**
+     * {@return a future for {@link #setValue(byte[])}} At most 16 changes of a lock may be open.
+     * @param value at most 4,096 bytes
+     */
+    public CompletableFuture<Void> setValueAsync(byte[] value) {
+        byte[] copy = Objects.requireNonNull(value, "value").clone();
+        CompletableFuture<Void> change = Client.futureOf(() -> {
+            check();
+            return beginSetValue(copy);
+        });
+        return change.exceptionally(failure -> {
+            throw new CompletionException(failure instanceof LeaseholdException e ? explained(e) : failure);
+        });
     }
 
     /**
@@ -312,6 +333,17 @@ public final class Lock extends Hold implements AutoCloseable {
             lost.addSuppressed(failure);
             throw lost;
         }
+    }
+
+    private Call<Void> beginSetValue(byte[] value) {
+        byte[] key = Text.encode(key());
+        return new Call<Void>(client.dispatcher, key, null)
+                .begin(receiver -> Native.beginSetValue(handle, key, value, receiver));
+    }
+
+    /** The end of the lock explains any failure of a change. */
+    private LeaseholdException explained(LeaseholdException failure) {
+        return isValid() ? failure : lost();
     }
 
     /** After a close of the client, a release does the same, and waits for the confirmation. */

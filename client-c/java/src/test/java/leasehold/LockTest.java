@@ -17,6 +17,7 @@ import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import org.junit.jupiter.api.Test;
@@ -93,8 +94,16 @@ final class LockTest extends Fixture {
             lock.setValue(next);
             assertArrayEquals(next, other.get(key).holders().get(0).valueBytes());
         }
+        lock.setValueAsync("first");
+        lock.setValueAsync(new byte[] {2}).join();
+        assertArrayEquals(new byte[] {2}, other.get(key).holders().get(0).valueBytes());
+        var tooLong = lock.setValueAsync(new byte[4097]);
+        assertInstanceOf(IllegalArgumentException.class,
+                assertThrows(CompletionException.class, tooLong::join).getCause());
         lock.close();
         assertThrows(LockLostException.class, () -> lock.setValue("late"));
+        var late = lock.setValueAsync("late");
+        assertInstanceOf(LockLostException.class, assertThrows(CompletionException.class, late::join).getCause());
     }
 
     @Test
