@@ -633,14 +633,15 @@ int leasehold_list(leasehold_client client, const char *prefix, const char *afte
  *         leasehold_call call = {event->source};
  *         if (leasehold_await_call(call, 0, NULL, &error)) fprintf(stderr, "%s\n", error.text);
  *
- * A twin fails at once, and makes no call, if it is given a bad handle or argument, or a lock that
- * is not held. Otherwise the outcome is reported once: by leasehold_await_call, or else as
+ * A twin fails at once, and makes no call, if it is given a bad handle, a null pointer, or a lock that
+ * is not held. Other outcomes, such as a bad key, are reported once: by leasehold_await_call, or else as
  * LEASEHOLD_EVENT_ANSWERED, whose `user` is the one given here. The time limit is that of
  * LEASEHOLD_FOREVER. Every call must be ended, by leasehold_await_call or leasehold_call_end, also after
  * leasehold_close. If that comes before the answer, the outcome is LEASEHOLD_BAD_HANDLE with an `applied` of -1.
  *
- * The changes of one lock are sent one at a time, and a release fails those that are left. Beyond 16
- * without an answer, their outcome is LEASEHOLD_BUSY. */
+ * The changes of one lock are sent one at a time, and a release fails those that are left with
+ * LEASEHOLD_LEASE_LOST. Beyond 16 without an answer, their outcome is LEASEHOLD_BUSY. A read may
+ * overtake a change that has no answer yet. */
 
 /* If this fails, the lock stays as it was. After leasehold_close, only leasehold_release works. */
 int leasehold_begin_release(leasehold_lock lock, void *user, leasehold_call *call,

@@ -242,7 +242,11 @@ class Lock(_library.HasHandle):
         return self._is_wanted(handle)
 
     def set_value(self, value: str | bytes) -> None:
-        """Replaces the value that others see, at most 4,096 bytes."""
+        """Replaces the value that others see, at most 4,096 bytes.
+
+        A lock's changes are sent one at a time. Those beyond 16, and those that are left at the
+        release, raise Unavailable.
+        """
         self._set_value(value).wait()
 
     async def set_value_async(self, value: str | bytes) -> None:
