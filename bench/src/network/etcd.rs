@@ -71,18 +71,24 @@ impl Etcd {
         Ok(work(address(id, CLIENT_PORT)))
     }
 
+    async fn client(&self, id: u64) -> Result<Client, String> {
+        let tls = self.keys.as_ref().map(client_tls).transpose().map_err(|it| it.to_string())?;
+        let port = if tls.is_some() { ENCRYPTED_PORT } else { CLIENT_PORT };
+        let options = tls.map(|tls| ConnectOptions::new().with_tls(tls));
+        Client::connect([address(id, port).to_string()], options).await.map_err(name)
+    }
+
     /// Makes node 1 the leader, as in a new Leasehold cluster: in zones, its position matters.
     fn move_leader_to_first(&self) -> io::Result<()> {
         let leader = self.leader()?;
         if leader == 1 {
             return Ok(());
         }
-        let moved = self.at(leader, |leader| {
+        let moved = self.at(leader, |_| {
             runtime::on_this_thread().block_on(async {
-                let mut first =
-                    Client::connect([address(1, CLIENT_PORT).to_string()], None).await?;
-                let id = first.status().await?.header().map_or(0, ResponseHeader::member_id);
-                Client::connect([leader.to_string()], None).await?.move_leader(id).await
+                let status = self.client(1).await?.status().await.map_err(name)?;
+                let id = status.header().map_or(0, ResponseHeader::member_id);
+                self.client(leader).await?.move_leader(id).await.map_err(name)
             })
         })?;
         moved.map_err(io::Error::other)?;
@@ -141,7 +147,7 @@ impl Service for Etcd {
     }
 
     fn leader(&self) -> io::Result<u64> {
-        let leads = |addr| runtime::on_this_thread().block_on(leads(addr)).unwrap_or(false);
+        let leads = |addr| leads(addr).unwrap_or(false);
         let mut ids = 1..=self.processes.len() as u64;
         ids.find(|id| self.at(*id, leads).unwrap_or(false))
             .ok_or_else(|| io::Error::other("no node leads"))
@@ -152,11 +158,7 @@ impl Service for Etcd {
     }
 
     async fn connect(&self, leader: u64) -> Result<Owner, String> {
-        let tls = self.keys.as_ref().map(client_tls).transpose().map_err(|it| it.to_string())?;
-        let port = if tls.is_some() { ENCRYPTED_PORT } else { CLIENT_PORT };
-        let options = tls.map(|tls| ConnectOptions::new().with_tls(tls));
-        let client = Client::connect([address(leader, port).to_string()], options).await;
-        Owner::new(client.map_err(name)?, false).await
+        Owner::new(self.client(leader).await?, false).await
     }
 }
 

@@ -20,7 +20,7 @@ use crate::load::{Outcome, Plan};
 use crate::storage::Disks;
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process::Process;
-use leasehold_harness::{http, keys, ports, runtime};
+use leasehold_harness::{http, keys, ports};
 
 pub(crate) const PROGRAM: &str = "etcd";
 
@@ -85,7 +85,9 @@ pub(crate) fn tls_flags(
 ) -> io::Result<Vec<String>> {
     let ((plain, peer), [cert, key]) = (nodes[id], keys.of_server()?);
     Ok(vec![
-        format!("--listen-client-urls=http://{plain},https://{encrypted}"),
+        // On an encrypted port that also serves HTTP, gRPC takes a much slower path.
+        format!("--listen-client-urls=https://{encrypted}"),
+        format!("--listen-client-http-urls=http://{plain}"),
         format!("--listen-peer-urls=https://{peer}"),
         format!("--initial-advertise-peer-urls=https://{peer}"),
         format!("--initial-cluster={}", members(nodes, "https")),
@@ -134,7 +136,7 @@ pub(crate) fn counter(addr: SocketAddr, name: &str) -> io::Result<u64> {
 
 impl Running for Etcd {
     fn nodes(&self) -> io::Result<Nodes> {
-        let leads = |addr| runtime::on_this_thread().block_on(leads(addr)).unwrap_or(false);
+        let leads = |addr| leads(addr).unwrap_or(false);
         let (leader, pids) = leader_first(&self.nodes, leads)?;
         Ok(Nodes { leader, pids, elections: counter(leader, LEADER_CHANGES)? })
     }
@@ -151,10 +153,8 @@ impl Running for Etcd {
     }
 }
 
-pub(crate) async fn leads(addr: SocketAddr) -> Result<bool, etcd_client::Error> {
-    let mut client = Client::connect([addr.to_string()], None).await?;
-    let status = client.status().await?;
-    Ok(status.header().is_some_and(|header| header.member_id() == status.leader()))
+pub(crate) fn leads(addr: SocketAddr) -> io::Result<bool> {
+    Ok(counter(addr, "etcd_server_is_leader")? == 1)
 }
 
 /// A client with a lease.

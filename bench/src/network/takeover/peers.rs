@@ -10,7 +10,6 @@ use etcd_client::{Client, Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::network::{Host, Layout, Network};
 use leasehold_harness::process::Process;
-use leasehold_harness::runtime;
 use tempfile::TempDir;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -107,8 +106,7 @@ impl Arbiter for Etcd {
     }
 
     fn leader(&self) -> io::Result<u64> {
-        let leads = |addr| runtime::on_this_thread().block_on(etcd::leads(addr)).ok();
-        only_leader(|addr| etcd::is_healthy(addr).then(|| leads(addr))?)
+        only_leader(|addr| etcd::is_healthy(addr).then(|| etcd::leads(addr).ok())?)
     }
 
     fn candidate(&self) -> impl Candidate + use<> {
