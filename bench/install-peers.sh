@@ -23,7 +23,7 @@ CGO_ENABLED=0 go -C etcd build -o etcdctl go.etcd.io/etcd/etcdctl/v3
 
 ln -sf "$PWD"/{etcd/etcd{,ctl},debian/usr/share/zookeeper/bin/zkServer.sh,conda/bin/redis-server} bin
 # zkServer.sh reads this file. The first jar must come before the system's, which the second one names.
-# TLS needs parts of Netty that it does not name.
+# TLS needs parts of Netty that zookeeper.jar does not name.
 jars=$PWD/debian/usr/share/java
 netty=$(printf ':/usr/share/java/netty-%s.jar' codec resolver transport-native-unix-common)
 printf 'JAVA=java\nZOO_LOG_DIR=.\nCLASSPATH=%q\n' "$jars/zookeeper-jute.jar:$jars/zookeeper.jar$netty" >bin/zkEnv.sh

@@ -103,7 +103,8 @@ template <class Function, class... Arguments> bool wait(Function function, Argum
 
 } // namespace detail
 
-// A request that was begun. Its event is LEASEHOLD_EVENT_ANSWERED. Without it, the request goes on, but has no event.
+// A request that was begun. Its event is LEASEHOLD_EVENT_ANSWERED.
+// If this object is destroyed first, the request goes on, but no event arrives.
 class [[nodiscard]] Call : public detail::Owner<leasehold_call, detail::end_call, 0> {
 public:
     using Owner::Owner;

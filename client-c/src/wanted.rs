@@ -60,8 +60,12 @@ extern "C" fn leasehold_await_wanted(
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         let lock = handle::find(lock)?;
         let waited = listen(&lock).and_then(|()| lock.wait_wanted(limit));
-        // A lock may outlast its client, whose close refuses calls a moment before it ends the hold.
+        // A lock can outlive its client. Closing the client refuses calls a moment before it marks the
+        // lock as lost, and the caller must hear of the loss either way.
         let is_lost_by_close = lock.client.is_closed() && !lock.client.is_broken();
-        waited.map_err(|it| if is_lost_by_close { Failure::of(error::SESSION_CLOSED) } else { it })
+        if waited.is_err() && is_lost_by_close {
+            return Err(Failure::of(error::SESSION_CLOSED));
+        }
+        waited
     })
 }

@@ -72,9 +72,13 @@ impl Etcd {
     }
 
     async fn client(&self, id: u64) -> Result<Client, String> {
-        let tls = self.keys.as_ref().map(client_tls).transpose().map_err(|it| it.to_string())?;
-        let port = if tls.is_some() { ENCRYPTED_PORT } else { CLIENT_PORT };
-        let options = tls.map(|tls| ConnectOptions::new().with_tls(tls));
+        let (port, options) = match &self.keys {
+            Some(keys) => {
+                let tls = client_tls(keys).map_err(|error| error.to_string())?;
+                (ENCRYPTED_PORT, Some(ConnectOptions::new().with_tls(tls)))
+            }
+            None => (CLIENT_PORT, None),
+        };
         Client::connect([address(id, port).to_string()], options).await.map_err(name)
     }
 

@@ -67,7 +67,8 @@ class Call[Result]:
     async def wait_async(self, seconds: float | None = None) -> Result:
         """Like `wait`."""
         loop = asyncio.get_running_loop()
-        # Gets the code to report if there is no answer. A close ends the events before the calls.
+        # Its result is the error code for a call without an answer: a closing client stops its
+        # events a moment before it fails its open calls.
         woken: asyncio.Future[int] = loop.create_future()
 
         def wake(event: Event | None = None) -> None:

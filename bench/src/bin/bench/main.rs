@@ -311,7 +311,7 @@ fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
     }
     let mut results = report.markdown.clone();
     if !report.missed_goals.is_empty() {
-        let _ = writeln!(results, "Missed: {}.\n", report.missed_goals.join("; "));
+        let _ = writeln!(results, "Goals that were missed: {}.\n", report.missed_goals.join("; "));
     }
     if let Some(page) = &cli.common.page {
         charts::draw(&json, &page.with_file_name("../images"))?;

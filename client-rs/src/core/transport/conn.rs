@@ -45,7 +45,10 @@ pub(super) enum Role {
 pub(crate) enum StreamState {
     Dialing,
     /// TCP has connected, and the TLS handshake has not ended.
-    #[cfg_attr(not(feature = "tls-no-provider"), allow(dead_code))]
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        allow(dead_code, reason = "only a build with TLS enters this state")
+    )]
     Encrypting,
     Open,
 }

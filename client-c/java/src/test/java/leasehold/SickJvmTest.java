@@ -146,7 +146,7 @@ final class SickJvmTest extends Fixture {
                     delivered.countDown();
                 });
             }
-            // Gives them time to arrive. A slow call of the busy client would wait for its event thread.
+            // Gives the events time to arrive. A slow call of the busy client would wait for its event thread.
             other.lock(key + "/later").close();
             gate.complete(null);
             delivered.await();
