@@ -11,7 +11,7 @@ BUILT ?= target/$(PROFILE:dev=debug)
 CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-RELEASE := d6d4e644
+RELEASE := d7bb92dc
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # Builds of one profile select the whole workspace, and then their targets. Another selection would give the
@@ -170,7 +170,7 @@ optimised:
 	$(MAKE) release PROFILE=optimised PROGRAMS=leaseholdd
 	ln -sf -t target/optimised ../debug/leasehold ../debug/leasehold-grpc
 
-upgrade: build previous-release ## Upgrades a cluster from RELEASE=d6d4e644 and back, under load.
+upgrade: build previous-release ## Upgrades a cluster from RELEASE=d7bb92dc and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture $(ONLY)
 
 previous-release:
@@ -236,7 +236,7 @@ AGAINST = $(RELEASE)
 # $(call version-dir,COMMIT): where the scorecard's programs of a commit are.
 version-dir = target/releases/$(shell git rev-parse --quiet --verify --short=8 '$(1)^{commit}')/scorecard
 
-scorecard: ## Prints what is worse in this tree, or in OF=COMMIT, than in AGAINST=d6d4e644; ONLY=FILTER or ARGS=--all; needs root.
+scorecard: ## Prints what is worse in this tree, or in OF=COMMIT, than in AGAINST=d7bb92dc; ONLY=FILTER or ARGS=--all; needs root.
 	$(MAKE) release PROGRAMS='leaseholdd bench workload'
 	$(foreach commit,$(AGAINST) $(OF),bench/workload/build.sh '$(commit)' $(call version-dir,$(commit)) &&) true
 	target/release/bench scorecard $(if $(OF),$(call version-dir,$(OF)),target/release) $(call version-dir,$(AGAINST)) \

@@ -29,7 +29,7 @@ immutable() {
 }
 # `helm upgrade` passes the values of the release that is installed, and finds its Secrets and objects.
 golden=../../bench/tests/compat/golden
-for release in 22606210 188f71dd a0df6476 d6d4e644; do
+for release in 22606210 188f71dd a0df6476 d6d4e644 d7bb92dc; do
     written=$golden/$release/init/kubernetes/kubernetes
     released=$(helm template chart -f $golden/$release/chart-values.yaml -f $written/values.yaml \
         --set gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true)

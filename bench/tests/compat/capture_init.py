@@ -16,9 +16,6 @@ from pathlib import Path
 SIGNED = re.compile(r"-----BEGIN (CERTIFICATE|X509 CRL)-----\n([^-]+)")
 # A file in a Kubernetes Secret.
 SECRET_FILE = re.compile(r'(?m)^(  "[^"]+": ")([^"]+)')
-# When `first-start` expires, in that file and in the chart's values.
-FIRST_START = re.compile(r"(?m)^(firstStartUntil: )?\d{10}$")
-YEAR_2200 = 7258118400
 # Tags of DER.
 BIT_STRING, GENERALIZED_TIME, SEQUENCE = 0x03, 0x18, 0x30
 # The object identifier of the signatures of a P-384 CA.
@@ -92,8 +89,6 @@ class Site:
             text = in_text(base64.b64decode(entry[2]).decode())
             return entry[1] + base64.b64encode(text.encode()).decode()
 
-        if path.name in ("first-start", "values.yaml"):
-            return FIRST_START.sub(rf"\g<1>{YEAR_2200}", path.read_text())
         if path.parent.name == "secrets":
             return SECRET_FILE.sub(in_secret, path.read_text())
         return in_text(path.read_text())

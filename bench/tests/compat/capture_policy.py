@@ -46,22 +46,25 @@ class Cluster:
 
     @contextmanager
     def started(self, snapshot_entries: int = NO_SNAPSHOT) -> Iterator[None]:
-        config = (self.site.root / NODE / "config.toml").read_text()
-        config = config.replace("/etc/leasehold", str(self.site.root / NODE))
-        for port, address in enumerate(self.addresses, 7400):
-            config = config.replace(f"127.0.0.1:{port}", address)
-        installed = self.data.with_name("config.toml")
-        installed.write_text(config)
-        flags = (
-            f"start --config={installed} --data-dir={self.data} --wal-segment-mib=8 "
-            f"--snapshot-entries={snapshot_entries} --log-level=error "
-            "--permissions=earlier/permissions.toml --tls-crl=earlier/crl.pem"
-        )
+        flags = f"start {self.install()} --snapshot-entries={snapshot_entries}"
         with subprocess.Popen([self.site.server, *flags.split()], cwd=self.site.root) as node:
             try:
                 yield
             finally:
                 node.terminate()
+
+    def install(self) -> str:
+        """Writes the node's configuration, and returns its flags."""
+        config = (self.site.root / NODE / "config.toml").read_text()
+        config = config.replace("/etc/leasehold", str(self.site.root / NODE))
+        for port, address in enumerate(self.addresses, 7400):
+            config = config.replace(f"127.0.0.1:{port}", address)
+        installed = self.site.root.with_name("config.toml")
+        installed.write_text(config)
+        return (
+            f"--config={installed} --data-dir={self.data} --wal-segment-mib=8 --log-level=error "
+            "--permissions=earlier/permissions.toml --tls-crl=earlier/crl.pem"
+        )
 
     def run(self, program: str, line: str) -> str:
         command = [str(self.programs / program), *line.split()]

@@ -21,7 +21,7 @@ use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASE: &str = "d6d4e644";
+const RELEASE: &str = "d7bb92dc";
 
 fn golden() -> PathBuf {
     package_dir().join("tests/library/golden").join(RELEASE)
@@ -162,6 +162,21 @@ fn a_released_pinned_leader_sends_orders() {
 #[test]
 fn a_released_program_reads_its_counters() {
     run_checks("metrics");
+}
+
+#[test]
+fn a_released_program_begins_every_request() {
+    run_checks("calls");
+}
+
+#[test]
+fn a_released_event_loop_runs() {
+    let Some(headers) = headers() else { return };
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    let source = with_address(&frozen("readme_loop.c"), &cluster);
+    let output = run(&mut command(&build(&source, &headers, "readme_loop")));
+    assert!(output.stdout.ends_with(b"released\n"), "{output:?}");
 }
 
 #[test]

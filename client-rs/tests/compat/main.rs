@@ -8,7 +8,7 @@ mod programs;
 /// Every documented item with its signature, from `freeze_api.py`.
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
 mod api {
-    include!("golden/d6d4e644/api.rs");
+    include!("golden/d7bb92dc/api.rs");
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn released_features_remain() {
     let table = manifest.lines().skip_while(|line| *line != "[features]").skip(1);
     let table = table.take_while(|line| !line.starts_with('['));
     let features: Vec<_> = table.filter_map(|line| Some(line.split_once(" = ")?.0)).collect();
-    for feature in include_str!("golden/d6d4e644/features.txt").lines() {
+    for feature in include_str!("golden/d7bb92dc/features.txt").lines() {
         assert!(features.contains(&feature), "{feature} is not among {features:?}");
     }
 }

@@ -70,8 +70,8 @@ macro_rules! program {
     };
 }
 
-program!(lock, "golden/d6d4e644/lock.rs", test_std as std);
-program!(crate_readme, "golden/d6d4e644/crate_readme.rs", test_leasehold as leasehold);
+program!(lock, "golden/d7bb92dc/lock.rs", test_std as std);
+program!(crate_readme, "golden/d7bb92dc/crate_readme.rs", test_leasehold as leasehold);
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
 mod readme {
@@ -79,7 +79,7 @@ mod readme {
 
     use super::test_leasehold::{Client, Token};
 
-    include!("golden/d6d4e644/readme.rs");
+    include!("golden/d7bb92dc/readme.rs");
 
     struct Store;
 
@@ -97,12 +97,12 @@ mod readme {
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs a database")]
 mod consumer {
-    include!("golden/d6d4e644/consumer.rs");
+    include!("golden/d7bb92dc/consumer.rs");
 }
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; it reads standard input")]
 mod accounts {
-    include!("golden/d6d4e644/accounts.rs");
+    include!("golden/d7bb92dc/accounts.rs");
 
     /// Books one order. It stands in for `main`.
     #[tokio::main(flavor = "current_thread")]
@@ -119,12 +119,12 @@ mod accounts {
 #[cfg(target_os = "linux")]
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; it spins and never ends")]
 mod glommio {
-    include!("golden/d6d4e644/glommio.rs");
+    include!("golden/d7bb92dc/glommio.rs");
 }
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs an exchange")]
 mod gateway {
-    include!("golden/d6d4e644/gateway.rs");
+    include!("golden/d7bb92dc/gateway.rs");
 }
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
@@ -133,7 +133,7 @@ mod group {
 
     use leasehold::{Client, Error, Token};
 
-    include!("golden/d6d4e644/group.rs");
+    include!("golden/d7bb92dc/group.rs");
 
     static WORKED: tokio::sync::Notify = tokio::sync::Notify::const_new();
 

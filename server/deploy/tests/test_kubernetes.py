@@ -12,7 +12,7 @@ from machines import API, SANDBOX_IMAGE, TOOLS, Kubernetes, is_supported
 from rig import BASE, DIST, ROOT, WithPodman, built, run, until
 
 IMAGE = "localhost/leasehold:new"
-LAST, LAST_IMAGE = "d6d4e644", "localhost/leasehold:last"
+LAST, LAST_IMAGE = "d7bb92dc", "localhost/leasehold:last"
 APP_IMAGE = "localhost/scheduler:1"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"

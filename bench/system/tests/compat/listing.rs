@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The release whose interface is frozen.
-pub(crate) const LAST_RELEASE: &str = "d6d4e644";
+pub(crate) const LAST_RELEASE: &str = "d7bb92dc";
 
 /// Names a directory to which today's lists are written.
 const CAPTURE_VAR: &str = "LEASEHOLD_CAPTURE_DIR";

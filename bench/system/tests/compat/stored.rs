@@ -298,4 +298,5 @@ releases! {
     release_40add644 = "40add644",
     release_a0df6476 = "a0df6476",
     release_d6d4e644 = "d6d4e644",
+    release_d7bb92dc = "d7bb92dc",
 }

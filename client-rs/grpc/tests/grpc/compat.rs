@@ -14,9 +14,9 @@ use leasehold_harness::gateway::Gateway;
 use crate::rig::Caller;
 
 /// The release whose definitions and programs are frozen.
-const LAST: &str = "d6d4e644";
+const LAST: &str = "d7bb92dc";
 /// The releases whose handles and cursors were captured.
-const RELEASES: [&str; 3] = ["80800250", "647c72dd", LAST];
+const RELEASES: [&str; 4] = ["80800250", "647c72dd", "d6d4e644", LAST];
 
 fn golden(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/grpc/golden").join(release)

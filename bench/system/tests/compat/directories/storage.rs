@@ -96,11 +96,11 @@ fn empty_nodes_take_the_tokens_the_policy_and_the_ttl_from_keep_dir() {
 #[test]
 fn an_empty_majority_takes_the_same_and_its_ancestors_from_heritage() {
     let _slot = beside_others();
-    for release in ["a0df6476", "d6d4e644"] {
+    for release in ["a0df6476", "d6d4e644", "d7bb92dc"] {
         let (site, capture) = unpack(release);
-        for node in NODES {
-            // It repeats a part of `heritage` for 0.6.0, and would hide a failure to read that.
-            fs::remove_file(site.path(&format!("node{node}/kept"))).expect("it was captured");
+        // Where this file exists, it repeats a part of `heritage`, and would hide a failure to read that.
+        for kept in capture.files.keys().filter(|file| file.ends_with("kept")) {
+            fs::remove_file(site.dir.path().join(kept)).expect("it was captured");
         }
         found_next_cluster(&site, &capture, &[1, 2]);
     }

@@ -26,7 +26,7 @@ class ReleasedTest extends Fixture {
 
     @Test
     void everyDeclarationRemains() throws IOException {
-        var declarations = Files.readString(Path.of("golden", "d6d4e644", "java-api.txt"));
+        var declarations = Files.readString(Path.of("golden", "d7bb92dc", "java-api.txt"));
         var classes = CLASS.matcher(declarations).results().toList();
         assertFalse(classes.isEmpty());
         for (var released : classes) {
