@@ -111,9 +111,9 @@ extern "C" {
 #endif
 
 /* The version of this header. leasehold_version() returns that of the library. */
-#define LEASEHOLD_VERSION "0.11.0"
+#define LEASEHOLD_VERSION "0.12.0"
 #define LEASEHOLD_VERSION_MAJOR 0
-#define LEASEHOLD_VERSION_MINOR 11
+#define LEASEHOLD_VERSION_MINOR 12
 #define LEASEHOLD_VERSION_PATCH 0
 
 /* No time limit. */
@@ -876,7 +876,7 @@ int leasehold_metrics_of(leasehold_client client, leasehold_metrics *metrics,
 
 /* ---- Versions, messages, tests -------------------------------------------------------------- */
 
-/* Returns the version of the library, such as "0.11.0". */
+/* Returns the version of the library, such as "0.12.0". */
 const char *leasehold_version(void);
 
 /* Returns the name and the meaning of a code, such as "held: The key is held ...". Never NULL, and

@@ -4,7 +4,7 @@
 
   <groupId>leasehold</groupId>
   <artifactId>leasehold</artifactId>
-  <version>0.11.0</version>
+  <version>0.12.0</version>
   <packaging>jar</packaging>
 
   <name>Leasehold</name>

@@ -1,4 +1,4 @@
-# Build it beside the server's archive: docker build -t leasehold:0.11.0 target/dist
+# Build it beside the server's archive: docker build -t leasehold:0.12.0 target/dist
 # Any base with glibc 2.28 or newer and a shell will do.
 ARG BASE=debian:12-slim
 

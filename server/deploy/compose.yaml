@@ -7,7 +7,7 @@
 name: leasehold
 
 x-node: &node
-  image: leasehold:0.11.0
+  image: leasehold:0.12.0
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]

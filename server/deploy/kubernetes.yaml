@@ -103,7 +103,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: leasehold }
       containers:
         - name: leaseholdd
-          image: leasehold:0.11.0
+          image: leasehold:0.12.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }

@@ -11,7 +11,7 @@
   <properties>
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <leasehold.version>0.11.0</leasehold.version>
+    <leasehold.version>0.12.0</leasehold.version>
     <kafka.version>4.4.0</kafka.version>
     <maven.test.skip>true</maven.test.skip>
   </properties>

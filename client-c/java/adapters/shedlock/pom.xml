@@ -5,7 +5,7 @@
   <parent>
     <groupId>leasehold</groupId>
     <artifactId>leasehold-adapters</artifactId>
-    <version>0.11.0</version>
+    <version>0.12.0</version>
   </parent>
   <artifactId>leasehold-shedlock</artifactId>
 
