@@ -54,8 +54,8 @@ beside_secure_node() {
     rm -rf site
     leaseholdd init 127.0.0.1 --dir site --in-place --tenant shop >init.log
     isolated "leaseholdd start --config site/nodes/127.0.0.1/config.toml 2>node.log &
-        (. site/clients/ops/env; leasehold end-quarantine --yes --timeout 1m >status.log
-            leasehold status --wait-healthy --timeout 1m >status.log)
+        leaseholdd open --dir site >status.log
+        (. site/clients/ops/env; leasehold status --wait-healthy --timeout 1m >status.log)
         . site/clients/shop/env; $1"
 }
 

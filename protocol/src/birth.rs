@@ -12,7 +12,6 @@ use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId};
 use crate::packed::Packed;
 pub use crate::peer::{BIRTH_ANSWER as KIND_ANSWER, BIRTH_QUERY as KIND_QUERY, JOIN as KIND_JOIN};
-use crate::quarantine::{Closure, Quarantine};
 
 /// Most members of a birth record; a longer list is malformed.
 pub const MEMBERS_MAX: usize = 16;
@@ -101,12 +100,6 @@ impl Restored {
     /// Returns whether an operator has restored the cluster. Only a backup or a surviving disk knows the lease ids.
     pub const fn is_from_backup(&self) -> bool {
         self.lease_base > 0
-    }
-
-    /// Returns whether an earlier cluster is known to have granted locks. One that was never opened has not.
-    pub fn has_had_holders(&self) -> bool {
-        let closure = Quarantine::decode(self.quarantine_ms).closure;
-        self.is_from_known_cluster() && closure != Some(Closure::Empty)
     }
 }
 

@@ -11,10 +11,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::PolicyCommand;
 use crate::error::ErrorCode;
-use crate::ids::{LeaseId, Mode, Number, Secret, Token};
-use crate::limits::{FAST_TTL_MS_MIN, TTL_MS_MAX, TTL_MS_MIN};
+use crate::ids::{ClusterId, LeaseId, Mode, Number, Secret, Token};
+use crate::limits::{FAST_TTL_MS_MIN, MIN_HOLD_MS_MAX, TTL_MS_MAX, TTL_MS_MIN};
 use crate::member::MemberCommand;
-use crate::packed::Packed;
+use crate::packed::{Each, Packed};
 
 /// The sender of a command, and the number by which a retry is recognised (G5).
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Caller {
 /// A lease that an acquire requests for its hold alone.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnLease {
-    /// Time to live, in milliseconds: see `Level::check_ttl_ms`.
+    /// Time to live, in milliseconds: see `Level::check_own_ttl_ms`.
     #[rkyv(with = Packed)]
     pub ttl_ms: u32,
     /// The secret that every later command under that lease carries.
@@ -83,7 +83,7 @@ pub struct RemainingTime {
 }
 
 /// One command. `Begin`, `BeginRestored`, `Expire`, `EndForced`, `TimeOut`, `EndDelay`,
-/// `RecordRemaining`, `ForgetRemaining` and `HandOver` are
+/// `RecordRemaining`, `ForgetRemaining`, `HandOver`, `EndQuarantine` and `RaiseTokens` are
 /// proposed by the leader only and refused from clients.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum Command {
@@ -331,8 +331,8 @@ pub enum Command {
         #[rkyv(with = Packed)]
         leases: Vec<LeaseId>,
     },
-    /// The leader records the remaining quarantine. An operator sends it to reopen a closed cluster, and the
-    /// leader then chooses the time.
+    /// The leader records the remaining quarantine. An operator sends it to reopen a closed cluster, or to
+    /// shorten its wait. It never makes the wait longer.
     ShortenQuarantine {
         /// The remaining time in milliseconds.
         #[rkyv(with = Packed)]
@@ -367,6 +367,34 @@ pub enum Command {
         /// The lease of one of the first `PAGE_LEN_MAX` waiters, which waits for this key alone.
         successor: LeaseId,
     },
+    /// The leader raises the token counter to the clock. Needs `Level::V3`.
+    RaiseTokens {
+        /// The next token is above this. A higher counter stays as it is.
+        to: Token,
+    },
+    /// Brings back what `SetLimit` did in an earlier cluster, unless an operator has resized the key
+    /// in this one. Needs `Level::V3`.
+    RestoreLimit(Limit),
+    /// An operator states that a closed cluster is a new installation. It never reaches the log: the leader
+    /// checks it, and proposes `EndQuarantine`.
+    OpenInstallation {
+        /// The cluster that the statement is about.
+        cluster: ClusterId,
+    },
+}
+
+/// The capacity that an operator has given a semaphore.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Limit {
+    /// The key.
+    #[rkyv(with = Packed)]
+    pub key: Vec<u8>,
+    /// The number of permits.
+    #[rkyv(with = Packed)]
+    pub limit: u32,
+    /// The earlier capacities, ascending. An acquire that states one of them means `limit`.
+    #[rkyv(with = Each<Packed>)]
+    pub replaced: Vec<u32>,
 }
 
 /// The version of the rules by which a shard applies commands. It only rises.
@@ -377,16 +405,30 @@ pub enum Level {
     /// An acquire of several keys reserves them in byte order, a semaphore keeps the capacity that an
     /// operator has set, a TTL may be shorter than a second, and there is `SwitchOver`.
     V2,
+    /// The token counter follows the clock, a minimum hold may last a day, and there is `RestoreLimit`.
+    V3,
 }
 
 impl Level {
-    /// Checks a TTL against the range of these rules. A cluster's settings may narrow that range.
+    /// Checks a session's TTL against the range of these rules. A cluster's settings may narrow that range.
     pub const fn check_ttl_ms(self, ttl_ms: u64) -> Result<u32, ErrorCode> {
+        self.check_up_to(ttl_ms, TTL_MS_MAX)
+    }
+
+    /// The same for the lease of a single hold, which may be a minimum hold.
+    pub const fn check_own_ttl_ms(self, ttl_ms: u64) -> Result<u32, ErrorCode> {
+        match self {
+            Self::V1 | Self::V2 => self.check_up_to(ttl_ms, TTL_MS_MAX),
+            Self::V3 => self.check_up_to(ttl_ms, MIN_HOLD_MS_MAX),
+        }
+    }
+
+    const fn check_up_to(self, ttl_ms: u64, most: u32) -> Result<u32, ErrorCode> {
         let least = match self {
             Self::V1 => TTL_MS_MIN,
-            Self::V2 => FAST_TTL_MS_MIN,
+            Self::V2 | Self::V3 => FAST_TTL_MS_MIN,
         };
-        if ttl_ms < least as u64 || ttl_ms > TTL_MS_MAX as u64 {
+        if ttl_ms < least as u64 || ttl_ms > most as u64 {
             return Err(ErrorCode::TTL_OUT_OF_RANGE);
         }
         Ok(ttl_ms as u32)

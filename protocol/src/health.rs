@@ -51,7 +51,7 @@ impl Problem {
     /// The kind of the warning that says why `HealthReply::is_confirmed` is false.
     pub const UNCONFIRMED: &str = "unconfirmed";
 
-    /// The kind of a note that only a node of 0.10.0 adds: its cluster keeps the rules of 0.6.0.
+    /// The kind of the note that no shard has switched to the rules of this release yet.
     pub const OLD_RULES: &str = "old_rules";
 
     /// The kind of a note without meaning, which a node of 0.10.0 adds while it catches up.

@@ -15,6 +15,8 @@ pub const TTL_MS_MIN: u32 = 1_000;
 pub const FAST_TTL_MS_MIN: u32 = 250;
 /// Longest lease, in milliseconds.
 pub const TTL_MS_MAX: u32 = 600_000;
+/// Longest minimum hold, in milliseconds.
+pub const MIN_HOLD_MS_MAX: u32 = 86_400_000;
 
 /// Maximum number of shards of a cluster.
 pub const SHARDS_MAX: u32 = 64;

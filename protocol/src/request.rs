@@ -419,6 +419,8 @@ impl Request {
                         | Command::SetLimit { .. }
                         | Command::EndQuarantine
                         | Command::ShortenQuarantine { .. }
+                        | Command::OpenInstallation { .. }
+                        | Command::RestoreLimit(_)
                 )
             }
             Self::Hello(_)

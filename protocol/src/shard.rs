@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use crate::command::{Level, Want};
+use crate::command::{Level, Limit, Want};
 use crate::error::ErrorCode;
 use crate::ids::{Mode, ShardId};
 use crate::limits::{
@@ -74,6 +74,15 @@ pub const fn check_key_bound(bound: &[u8]) -> Result<(), ErrorCode> {
 /// Checks a value: at most `VALUE_LEN_MAX` bytes of any content.
 pub const fn check_value(value: &[u8]) -> Result<(), ErrorCode> {
     if value.len() > VALUE_LEN_MAX { Err(ErrorCode::VALUE_TOO_LARGE) } else { Ok(()) }
+}
+
+/// Checks a key's capacity and the earlier ones, which must ascend. That also limits their number.
+pub fn check_restored_limit(Limit { key, limit, replaced }: &Limit) -> Result<(), ErrorCode> {
+    check_key(key)?;
+    for capacity in replaced.iter().chain([limit]) {
+        check_limit(*capacity)?;
+    }
+    if replaced.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(ErrorCode::MALFORMED) }
 }
 
 /// Checks a lease's time to live, `TTL_MS_MIN..=TTL_MS_MAX` milliseconds. The argument is wider

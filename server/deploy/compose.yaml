@@ -3,7 +3,7 @@
 #   leaseholdd init --shared lock-1 lock-2 lock-3
 #   FILES_GID=$(id -g) docker compose up -d
 #
-# Then open the new installation once, from such a container: leasehold end-quarantine
+# Then open the new installation from such a container, with that directory mounted: leaseholdd open --dir DIR
 name: leasehold
 
 x-node: &node

@@ -53,6 +53,8 @@ pub enum Action {
     Ca(init::Ca),
     /// Write their Kubernetes Secrets.
     Kubernetes(init::Kubernetes),
+    /// Open their new cluster.
+    Open(init::Open),
     /// Bring back their access policy, and open the cluster.
     Reopen(init::Reopen),
     /// Check this machine and the peers.
@@ -110,6 +112,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
         "ca" => return Ok(Action::Ca(derived(matches))),
         "kubernetes" => return Ok(Action::Kubernetes(derived(matches))),
         "secret" => return Ok(Action::Secret(derived(matches))),
+        "open" => return Ok(Action::Open(derived(matches))),
         "reopen" => return Ok(Action::Reopen(derived(matches))),
         "doctor" => return doctor(matches, matches.get_flag("json")),
         "bootstrap" => {
@@ -221,6 +224,7 @@ fn command() -> clap::Command {
                 restoring::restore(),
                 restoring::recover(),
                 restoring::bootstrap(),
+                init::Open::command(),
                 init::Reopen::command(),
             ]
             .map(|command| command.after_help(AFTER_HELP)),
@@ -267,6 +271,7 @@ fn dev_command() -> clap::Command {
                 .long("nodes")
                 .value_name("N")
                 .default_value("3")
+                .default_value_if("expose", "true", "1")
                 .value_parser(["1", "3", "5"])
                 .help("Number of nodes"),
         )
@@ -292,6 +297,13 @@ fn dev_command() -> clap::Command {
                 .action(ArgAction::SetTrue)
                 .help("Encrypt all connections, with certificates made for this cluster"),
         )
+        .arg(
+            Arg::new("expose")
+                .long("expose")
+                .action(ArgAction::SetTrue)
+                .conflicts_with_all(["nodes", "secure", "dir"])
+                .help("Run one node that other machines and containers can reach, without any protection"),
+        )
 }
 
 fn dev_options(matches: &ArgMatches) -> dev::Options {
@@ -302,6 +314,7 @@ fn dev_options(matches: &ArgMatches) -> dev::Options {
         dir: matches.get_one("dir").cloned(),
         port: *matches.get_one("port").expect("it has a default"),
         secure: matches.get_flag("secure"),
+        is_exposed: matches.get_flag("expose"),
         fast_failover: matches.get_flag("fast-failover"),
     }
 }

@@ -144,6 +144,8 @@ pub struct Process {
     tls_crl: Option<PathBuf>,
     /// Whether the node may listen for unencrypted connections from other machines.
     pub insecure: bool,
+    /// Whether the key `rollback-to` is set.
+    pub keeps_old_rules: bool,
     /// Number of executors.
     pub cores: u32,
     /// Whether each executor is bound to a CPU.
@@ -430,6 +432,7 @@ impl Config {
                 tls_key: None,
                 tls_crl: None,
                 insecure: false,
+                keeps_old_rules: false,
                 cores: 0,
                 pin_cores: false,
                 poll: false,

@@ -8,10 +8,13 @@
 
 mod advice;
 mod birth;
+mod clocks;
 mod data_dir;
 mod file;
 mod heritage;
 mod kept;
+mod limits;
+mod opening;
 mod policy;
 mod reason;
 mod report;
@@ -19,19 +22,20 @@ mod restore;
 mod start;
 mod upkeep;
 
-pub use self::advice::QuarantineAdvice;
+pub use self::advice::{QuarantineAdvice, QuarantineRefusal};
 pub use self::birth::{BirthError, Promise, check_promise};
+pub use self::clocks::{agreed_wall_ms, is_ahead, least_counter, token_base};
 pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains, is_own_entry};
 pub use self::file::FileError;
 pub use self::heritage::{Edition, Heritage, PendingRestore, Roster, STATEMENT_LASTS};
 pub(crate) use self::kept::KEPT;
 pub use self::kept::Kept;
+pub use self::limits::RestoredLimits;
+pub use self::opening::{Installation, accepts_as_installation};
 pub use self::policy::{delete_policy, load_policy, store_policy};
 pub use self::reason::{Missing, Reason, Remedy};
 pub use self::report::{Offer, Report, Settings, Stage};
-pub use self::restore::{
-    Exhausted, POLICY_WAIT_MS, RestorePlan, is_ahead, quarantine_ms, token_base,
-};
+pub use self::restore::{Exhausted, RESTORE_WAIT_MS, RestorePlan, quarantine_ms};
 pub use self::start::{Decision, Facts, PATIENCE, decide, is_absent};
 pub use self::upkeep::{Learnt, Loaded};
 

@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         Ok(Action::Secret(request)) => return print(request.run()).into(),
         Ok(Action::Ca(request)) => return print(request.run()).into(),
         Ok(Action::Kubernetes(request)) => return print(request.run()).into(),
+        Ok(Action::Open(request)) => return print(request.run()).into(),
         Ok(Action::Reopen(request)) => return print(request.run()).into(),
         Ok(Action::Bootstrap(config)) => Ok(print(restore::bootstrap(&config))),
         Ok(Action::Doctor { config, file, problems, json }) => {

@@ -3,7 +3,7 @@
 //!
 //! Both determine how far the old cluster's counters had advanced. They store what the new
 //! cluster's birth takes over in a fresh data directory, that of its lowest node. Besides the
-//! access policy, nothing else is taken over: leases, holds and queues end. Nothing is written before everything that can be
+//! access policy and the limits of semaphores, nothing else is taken over: leases, holds and queues end. Nothing is written before everything that can be
 //! checked has been checked, and the old cluster's files are never changed.
 
 mod salvage;
@@ -26,8 +26,9 @@ use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
 use crate::exit::Exit;
 use crate::identity::{
-    DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RestorePlan, STATEMENT_LASTS,
-    build_unix_ms, is_ahead, load_policy, quarantine_ms, store_policy,
+    DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RESTORE_WAIT_MS, RestorePlan,
+    RestoredLimits, STATEMENT_LASTS, build_unix_ms, is_ahead, load_policy, quarantine_ms,
+    store_policy,
 };
 use crate::policy::Enforcer;
 use crate::rt::clock::OsClock;
@@ -196,7 +197,8 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     let stored = DataDir::heritage_before(config)?.as_of(wall_ms, build_ms);
     let kept = Heritage { policy: edition(kept_policy.as_deref()), restore: None, ..stored };
     let ttl_ms = longest_ttl_ms(request, &old, &kept, config.cluster.ttl_ms_max())?;
-    let wait_ms = quarantine_ms(ttl_ms, silent_ms);
+    let least_ms = if old.limits.is_empty() { 0 } else { RESTORE_WAIT_MS };
+    let wait_ms = quarantine_ms(ttl_ms, silent_ms).max(least_ms);
     let is_stated = request.longest_ttl.is_some() || silent_ms > 0;
     let restore = PendingRestore {
         plan: RestorePlan::new(&old, wall_ms, config.cluster.token_floor, wait_ms)?,
@@ -214,8 +216,8 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     }
     let heritage = kept.merge([&restored]);
     let is_kept_newer = heritage.policy != edition(policy);
-    let plan =
-        store(config, &heritage, if is_kept_newer { kept_policy.as_deref() } else { policy })?;
+    let newest_policy = if is_kept_newer { kept_policy.as_deref() } else { policy };
+    let plan = store(config, &heritage, newest_policy, &old)?;
     print!("{}", report(&old, &plan, config));
     if wait_ms > 0 && request.longest_ttl.is_none() {
         print!("{}", advice(&old));
@@ -262,10 +264,12 @@ fn store(
     config: &Config,
     heritage: &Heritage,
     policy: Option<&[u8]>,
+    old: &Contents,
 ) -> Result<RestorePlan, DataDirError> {
     let (token_floor, restored) = heritage.terms(None);
     let plan = RestorePlan { token_floor, restored };
-    let dir = DataDir::create_restored(config, &plan, policy)?;
+    let limits = RestoredLimits { from: old.header.cluster, limits: old.limits.clone() };
+    let dir = DataDir::create_restored(config, &plan, policy, &limits)?;
     heritage.store(dir.keep_dir())?;
     policy.map(|policy| store_policy(dir.keep_dir(), policy)).transpose()?;
     Ok(plan)
@@ -378,6 +382,11 @@ fn report(old: &Contents, plan: &RestorePlan, config: &Config) -> String {
         cluster.name,
         plan.token_floor
     );
+    if !old.limits.is_empty() {
+        let when =
+            if process.keeps_old_rules { ", but only once no node has rollback-to" } else { "" };
+        let _ = writeln!(text, "{} limit(s) from set-limit are restored{when}", old.limits.len());
+    }
     let start = if cluster.permissions.is_some() { "the reopening" } else { "the start" };
     let _ = if quarantine_s == 0 {
         writeln!(

@@ -168,7 +168,7 @@ impl From<Error> for CliError {
 }
 
 /// Returns a backup's contents as JSON.
-fn object(Contents { header, shards, policy }: &Contents) -> Value {
+fn object(Contents { header, shards, policy, .. }: &Contents) -> Value {
     let shard = |shard: &ShardContents| {
         json!({
             "shard": shard.about.shard.0,
@@ -194,7 +194,7 @@ fn tell(
     place: &Place,
     contents: &Contents,
 ) -> Result<ExitCode, CliError> {
-    let Contents { header, shards, policy } = contents;
+    let Contents { header, shards, policy, .. } = contents;
     if options.json {
         say(&object(contents).to_string())?;
         return Ok(ExitCode::SUCCESS);

@@ -130,6 +130,8 @@ pub(super) struct Reported {
     pub(super) doubts: Option<String>,
     /// The change of members that is under way. Only a quorum can tell.
     pub(super) change: Option<MemberOperation>,
+    /// Whether the answering node is sure that no shard has the rules of this release.
+    has_old_rules: bool,
 }
 
 impl Reported {
@@ -141,10 +143,18 @@ impl Reported {
             .as_mut()
             .and_then(|it| it.problems.pop_if(|last| last.kind == Problem::UNCONFIRMED));
         let doubts = doubts.map(|problem| problem.text);
-        if let Some(health) = &mut health {
-            health.problems.pop_if(|last| last.kind == Problem::UNKNOWN_RULES);
-        }
-        Ok(Self { name: client.cluster_name(), status: status?, health, doubts, change: None })
+        let note = health
+            .as_mut()
+            .and_then(|it| it.problems.pop_if(|last| last.kind == Problem::OLD_RULES));
+        let (name, has_old_rules) = (client.cluster_name(), note.is_some());
+        Ok(Self { name, status: status?, health, doubts, change: None, has_old_rules })
+    }
+
+    /// Returns whether the cluster is known to keep the rules of the last release.
+    pub(super) fn can_roll_back(&self) -> bool {
+        let is_old =
+            |node: &NodeStatus| node.version.starts_with("0.11.") && !node.shards.is_empty();
+        self.has_old_rules || self.status.nodes.iter().any(is_old)
     }
 
     fn note_other_cluster(&mut self, node: NodeId) {
@@ -464,6 +474,7 @@ mod tests {
             health: None,
             doubts: None,
             change: None,
+            has_old_rules: false,
         });
         (verdict.health, verdict.sentence())
     }
@@ -491,6 +502,7 @@ mod tests {
                 health,
                 doubts: None,
                 change: None,
+                has_old_rules: false,
             });
             (verdict.health, verdict.sentence(), verdict.may_fail)
         };
@@ -575,6 +587,7 @@ mod tests {
                 health: None,
                 doubts: None,
                 change: None,
+                has_old_rules: false,
             })
         };
         assert_eq!(judge(&status).health, Health::NoMajority);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use leasehold::{Client, Config};
 pub(super) use leasehold_input::duration::parse as time;
-use leasehold_protocol::limits::FAST_TTL_MS_MIN;
+use leasehold_protocol::limits::{FAST_TTL_MS_MIN, MIN_HOLD_MS_MAX, TTL_MS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::connect::connect;
@@ -151,10 +151,23 @@ fn user() -> String {
     name.chars().filter(|c| !c.is_control()).take(16).collect()
 }
 
+/// The longest TTL of any cluster.
+pub(super) const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX as u64);
+
+/// A minimum hold.
+pub(super) fn min_hold(text: &str) -> Result<Duration, String> {
+    let time = time(text)?;
+    let range = FAST_TTL_MS_MIN.into()..=MIN_HOLD_MS_MAX.into();
+    if !range.contains(&time.as_millis()) {
+        return Err(format!("{text:?} is out of range: a minimum hold is 1s to 24h"));
+    }
+    Ok(time)
+}
+
 /// A time to live: a time within the range of leases.
 pub(super) fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = time(text)?;
-    if ttl < Duration::from_millis(FAST_TTL_MS_MIN.into()) || ttl > Duration::from_mins(10) {
+    if ttl < Duration::from_millis(FAST_TTL_MS_MIN.into()) || ttl > TTL_MAX {
         return Err(format!(
             "{text:?} is out of range: a TTL is 1s to 600s (10m), or from 250ms in a cluster that \
              has the timers of --fast-failover"

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use leasehold::Client;
 use leasehold::admin::{Closure, Quarantine};
+use leasehold_core::lease::pad_ms;
+use leasehold_protocol::limits::TTL_MS_MAX;
 use serde_json::json;
 
 use super::connect::connect_within;
 use super::exit::CliError;
 use super::health::{self, Verdict};
-use super::options::Options;
+use super::options::{Options, time, ttl};
 use super::say;
 use super::times::brief;
 
@@ -28,15 +30,37 @@ pub(super) struct Args {
     /// Confirm that the nodes refuse every credential that you have revoked; needed with permissions
     #[arg(long)]
     access_is_current: bool,
+    /// Longest TTL that any client of the old cluster has used, such as 30s; shortens the wait to that time
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    longest_ttl: Option<Duration>,
+    /// How long the old cluster has answered no client, such as 10m; shortens the wait by that time
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    old_cluster_silent_for: Option<Duration>,
     /// Do nothing unless the cluster replaces a known one; used by `leaseholdd tenant apply`
     #[arg(long, hide = true)]
     if_restored: bool,
 }
 
+impl Args {
+    /// Returns how long an old lease can still last, by what the operator states.
+    fn longest_wait(&self, quarantine: Quarantine) -> Duration {
+        let padded = |ttl_ms: u32| ttl_ms + pad_ms(ttl_ms);
+        let whole_ms = match self.longest_ttl {
+            Some(ttl) => padded(ttl.as_millis() as u32),
+            None if quarantine.closure == Some(Closure::Empty) => quarantine.wait_ms,
+            // Any other wait may have been shortened by the same silence already.
+            None => padded(TTL_MS_MAX),
+        };
+        Duration::from_millis(whole_ms.into())
+            .saturating_sub(self.old_cluster_silent_for.unwrap_or_default())
+    }
+}
+
 pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliError> {
     let wait = Some(options.timeout());
     let (client, _) = connect_within(options, options.config()?, wait, async |_| {}).await?;
-    let Quarantine { closure, wait_ms } = quarantine(&client, options).await?;
+    let before = quarantine(&client, options).await?;
+    let Quarantine { closure, mut wait_ms } = before;
     if args.if_restored && closure != Some(Closure::Successor) {
         return Ok(ExitCode::SUCCESS);
     }
@@ -48,7 +72,10 @@ pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliE
                         give the nodes your latest policy or files, and add --access-is-current";
             return Err(CliError::Usage(text.to_owned()));
         }
-        client.admin().reopen().await?;
+    }
+    if wait_ms > 0 {
+        client.admin().reopen_within(args.longest_wait(before)).await?;
+        wait_ms = quarantine(&client, options).await?.wait_ms;
     }
     let wait = brief(Duration::from_millis(wait_ms.into()));
     say(&if options.json {
@@ -62,7 +89,7 @@ pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliE
 }
 
 /// Returns the strictest quarantine of the shards. A shard that has not begun would seem to have none.
-async fn quarantine(client: &Client, options: &Options) -> Result<Quarantine, CliError> {
+pub(super) async fn quarantine(client: &Client, options: &Options) -> Result<Quarantine, CliError> {
     let look = async {
         loop {
             let verdict = Verdict::of(&health::read(client, options).await?);

@@ -15,8 +15,9 @@ use super::options::Options;
 use super::output::{Style, Table, hint, say_styled};
 use super::{json, links, next_step, say};
 
-/// The oldest release that can read what this one stores.
-const ROLLBACK_RELEASE: &str = "0.7.0";
+/// The oldest release that can read the data before the shards switch to the rules of this one, and afterwards.
+const KNOWS_OLD_RULES: &str = "0.7.0";
+const KNOWS_NEW_RULES: &str = "0.12.0";
 
 /// Pause between two queries of `--wait-healthy`.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -142,7 +143,9 @@ fn show(reported: &Reported, verdict: &Verdict) -> Result<(), CliError> {
     }
     say(&verdict.tolerance())?;
     say(&format!("cluster {} ({}), shards: {}", reported.name, status.cluster, status.shards))?;
-    say(&format!("can roll back to {ROLLBACK_RELEASE}"))?;
+    if reported.can_roll_back() {
+        say(&format!("can roll back to {KNOWS_OLD_RULES}"))?;
+    }
     let mut reports = reported.health.iter().flat_map(|health| &health.nodes);
     let has_zones = reports.any(|report| !report.zone.is_empty() || report.leader_priority > 0);
     let head = ["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO", "ZONE", "PRIORITY"];
@@ -221,7 +224,7 @@ fn object(reported: &Reported) -> Value {
         "is_closed": verdict.quarantine.closure.is_some(),
         "may_fail": verdict.may_fail,
         "next_step": next_step::of(&verdict, reported),
-        "rollback_release": ROLLBACK_RELEASE,
+        "rollback_release": if reported.can_roll_back() { KNOWS_OLD_RULES } else { KNOWS_NEW_RULES },
         "problems": reported.problems().iter().map(problem).collect::<Value>(),
         "shards": status.shards,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),

@@ -9,11 +9,12 @@ mod backup;
 mod members;
 
 use std::future::IntoFuture;
+use std::time::Duration;
 
 use futures_core::future::BoxFuture;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{LeaseId, NodeId, ShardId, Token};
+use leasehold_protocol::ids::{ClusterId, LeaseId, NodeId, ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
 use leasehold_protocol::load::LoadRequest;
 use leasehold_protocol::outcome::Outcome;
@@ -123,17 +124,24 @@ impl Admin {
     }
 
     /// Opens a new installation, which then grants keys at once. If clients of an earlier cluster still
-    /// hold locks, those can have two holders. Returns whether the cluster was still waiting. Fails
-    /// during the quarantine after a restore.
-    pub async fn end_quarantine(&self) -> Result<bool, Error> {
-        self.change_quarantine(Command::EndQuarantine).await
+    /// hold locks, those can have two holders. So let a person name the cluster: a program that takes the id from the
+    /// cluster would open its successor too. Returns whether the cluster was still waiting. Fails for another cluster, and
+    /// after a restore or a `reopen`.
+    pub async fn end_quarantine(&self, cluster: ClusterId) -> Result<bool, Error> {
+        self.change_quarantine(Command::OpenInstallation { cluster }).await
     }
 
     /// Opens a cluster that is closed after a loss of data. It grants keys once the old leases are over, by the
     /// access policy that it has then, so apply the latest one first. Returns whether it is in quarantine.
     pub async fn reopen(&self) -> Result<bool, Error> {
-        // The leader chooses the time.
-        self.change_quarantine(Command::ShortenQuarantine { remaining_ms: u32::MAX }).await
+        self.reopen_within(Duration::MAX).await
+    }
+
+    /// Like `reopen`, with the statement that no old lease lasts longer than this from now. If that is false, a lock can
+    /// have two holders. It also shortens a wait that has begun, but not below five seconds.
+    pub async fn reopen_within(&self, wait: Duration) -> Result<bool, Error> {
+        let remaining_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        self.change_quarantine(Command::ShortenQuarantine { remaining_ms }).await
     }
 
     /// Sends the command to every shard. Returns whether any was in quarantine.

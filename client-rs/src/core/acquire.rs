@@ -15,6 +15,7 @@ use std::time::Duration;
 use leasehold_protocol::command::{Level, OwnLease};
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{HoldSetVersion, Number, Secret, ShardId, Token};
+use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
@@ -935,7 +936,17 @@ fn check_request(request: &AcquireRequest) -> Result<Option<OwnLease>, Failure> 
     check_value(&request.value).map_err(Failure::of)?;
     request.options.check(&request.key, &request.more, request.own.is_some())?;
     request.options.check_progress_timeout(request.own.is_some())?;
-    request.own.map(|(ttl_ms, secret)| Ok(OwnLease { ttl_ms: ttl(ttl_ms)?, secret })).transpose()
+    let check = if request.options.min_hold { min_hold } else { ttl };
+    request.own.map(|(ttl_ms, secret)| Ok(OwnLease { ttl_ms: check(ttl_ms)?, secret })).transpose()
+}
+
+/// Returns the `ttl_ms` of a minimum hold. One that is longer than any TTL has its flag from the start.
+fn min_hold(time_ms: u64) -> Result<u32, Failure> {
+    let time_ms = Level::V3.check_own_ttl_ms(time_ms).map_err(|code| {
+        let text = format!("a minimum hold of {time_ms} ms is out of range: it is from the shortest TTL to 24 hours");
+        Failure::new(code, text)
+    })?;
+    Ok(if time_ms > TTL_MS_MAX { time_ms | OwnLease::MIN_HOLD } else { time_ms })
 }
 
 /// Checks that some cluster could accept a TTL. The failure names the given value and the range.

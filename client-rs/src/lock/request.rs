@@ -111,7 +111,7 @@ impl LockRequest {
         self
     }
 
-    /// Keeps the key taken for at least this long after the grant, 1 s to 600 s, even if the guard is
+    /// Keeps the key taken for at least this long after the grant, 1 s to 24 h, even if the guard is
     /// released earlier or this process dies. So a short job that several machines start at about
     /// the same time runs once.
     ///

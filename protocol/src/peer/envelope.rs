@@ -28,6 +28,12 @@ pub const SNAPSHOT_PLACE: u16 = 2;
 pub const CANVASS: u16 = 3;
 /// The subkind of the request to make a waiting client send its acquire again.
 pub const ROLL_CALL: u16 = 4;
+/// The subkind of the question for the receiver's `WallClock`. It carries the sender's.
+pub const CLOCK: u16 = 5;
+
+/// A node's time of day, in Unix milliseconds.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WallClock(#[rkyv(with = Packed)] pub u64);
 
 /// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +55,14 @@ impl Capabilities {
     // 64 is reserved.
     /// The node answers a forwarded `LoadRequest`.
     pub const LOAD: Self = Self(128);
+    /// The node can apply the rules of `Level::V3`, and answers `CLOCK`.
+    pub const LEVEL_3: Self = Self(256);
+    /// The node has the setting `rollback-to`, so no shard may switch to `Level::V3`.
+    pub const KEEPS_LEVEL_2: Self = Self(512);
     /// The capabilities of this release.
-    pub const CURRENT: Self = Self(
+    pub const CURRENT: Self = Self::REQUIRED.with(Self::LEVEL_3);
+    /// The capabilities of the last release.
+    pub const REQUIRED: Self = Self(
         Self::POLICY.0
             | Self::DEADLINES.0
             | Self::SNAPSHOT_PLACE.0
@@ -59,6 +71,12 @@ impl Capabilities {
             | Self::LEVEL_2.0
             | Self::LOAD.0,
     );
+
+    /// Returns the union with `other`.
+    #[must_use]
+    pub const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

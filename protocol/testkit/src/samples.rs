@@ -3,7 +3,7 @@
 
 mod access;
 
-use leasehold_protocol::command::{Caller, Command, Level, OwnLease, RemainingTime, Want};
+use leasehold_protocol::command::{Caller, Command, Level, Limit, OwnLease, RemainingTime, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::frame::{MAGIC, VERSION_MAX, VERSION_MIN};
@@ -153,6 +153,17 @@ fn restored_commands() -> Vec<(&'static str, Request)> {
         ("shorten-quarantine", command(Command::ShortenQuarantine { remaining_ms: 75_000 })),
         ("hand-over", command(Command::HandOver)),
         ("upgrade", command(Command::Upgrade { to: Level::V2 })),
+        ("upgrade-to-3", command(Command::Upgrade { to: Level::V3 })),
+        ("raise-tokens", command(Command::RaiseTokens { to: TOKEN })),
+        (
+            "restore-limit",
+            command(Command::RestoreLimit(Limit {
+                key: b"pool".to_vec(),
+                limit: 1,
+                replaced: vec![3, 8],
+            })),
+        ),
+        ("open-installation", command(Command::OpenInstallation { cluster: ClusterId([7; 16]) })),
         (
             "switch-over",
             command(Command::SwitchOver {

@@ -67,7 +67,7 @@ fn the_sizes_of_types_are_those_of_the_code() {
         };
     }
     let known: BTreeMap<String, usize> = sizes! {
-        command::{Caller, Command, OwnLease, RemainingTime, Want};
+        command::{Caller, Command, Limit, OwnLease, RemainingTime, Want};
         outcome::{Outcome};
         request::{ClientHello, CommandRequest, RenewRequest, RenewItem, GetRequest, ListRequest, ListAheadRequest,
             SessionsRequest, HoldsRequest, ClaimRequest, BackupRequest, StatusRequest, TransferRequest,
@@ -103,7 +103,7 @@ fn the_limits_are_those_of_the_code() {
         ($($name:ident)*) => { [$((stringify!($name).to_owned(), limits::$name as u64)),*] };
     }
     let known: BTreeMap<String, u64> = limits! {
-        KEY_LEN_MAX VALUE_LEN_MAX LABEL_LEN_MAX REASON_LEN_MAX TTL_MS_MIN TTL_MS_MAX SHARDS_MAX
+        KEY_LEN_MAX VALUE_LEN_MAX LABEL_LEN_MAX REASON_LEN_MAX TTL_MS_MIN TTL_MS_MAX MIN_HOLD_MS_MAX SHARDS_MAX
         FAST_TTL_MS_MIN
         WINDOW OPEN_WAITS_MAX LEASE_CLAIMS_MAX LEASES_MAX QUEUE_LEN_MAX MEMBERS_MAX MEMBERS_EVER_MAX WANTS_MAX LAST_ENDS_MAX RESIZED_MAX PERMITS_MAX CLAIM_HOLDERS_MAX LOCK_DELAY_MS_MAX ACKS_MAX RENEW_BATCH_MAX PAGE_LEN_MAX PAGE_SKIP_MAX
         AUTH_LEN_MAX HELLO_BODY_MAX CLIENT_BODY_MAX REPLY_BODY_MAX PEER_BODY_MAX IN_FLIGHT_MAX
@@ -137,6 +137,7 @@ fn limit(cell: &str) -> Option<(String, u64)> {
         "MiB" => 1 << 20,
         "s" => 1_000,
         "min" => 60_000,
+        "h" => 3_600_000,
         _ => panic!("unknown unit in {cell}"),
     };
     Some((name.to_owned(), number.replace(',', "").parse::<u64>().unwrap() * factor))

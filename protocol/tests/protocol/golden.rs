@@ -140,6 +140,9 @@ fn command_index(command: &Command) -> usize {
         Command::Policy(_) => 25,
         Command::Upgrade { .. } => 26,
         Command::SwitchOver { .. } => 27,
+        Command::RaiseTokens { .. } => 28,
+        Command::RestoreLimit(_) => 29,
+        Command::OpenInstallation { .. } => 30,
     }
 }
 
@@ -180,7 +183,7 @@ fn every_kind_command_and_outcome_has_an_example() {
             _ => None,
         })
         .collect();
-    assert_eq!(commands, (0..=27).collect());
+    assert_eq!(commands, (0..=30).collect());
     let outcomes: BTreeSet<usize> = replies()
         .iter()
         .filter_map(|(_, reply)| match reply {

@@ -58,7 +58,7 @@ fn operators() -> Vec<Request> {
     let found: Vec<_> = all.filter(Request::is_operator).collect();
     assert_eq!(
         found.len(),
-        16,
+        18,
         "transfer, members, backup, forced release, limit, quarantine, access: {found:?}"
     );
     found

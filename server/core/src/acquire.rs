@@ -55,7 +55,7 @@ fn check(request: &Request<'_>, caller: &ArchivedCaller, level: Level) -> Result
     check_value(request.value)?;
     check_delay_ms(request.delay_ms)?;
     if let Some(own) = request.own {
-        level.check_ttl_ms(own.ttl_ms.into())?;
+        level.check_own_ttl_ms(own.ttl_ms.into())?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Checking a backup: reads it to the end, rebuilds and checks every shard's state, and keeps what
 //! a restore needs.
 //!
-//! A restored cluster takes over only the counters and the access policy. Leases, holds and queues end with the old
+//! A restored cluster takes over only the counters, the access policy and the operators' limits. Leases, holds and queues end with the old
 //! cluster, whose clients cannot know of the new one. So no state has to be distributed over
 //! another number of shards; the states only show what the backup contained.
 
@@ -10,7 +10,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use leasehold_protocol::backup::{BackupError, BackupHeader, BackupReader, Found};
+use leasehold_protocol::command::Limit;
 use leasehold_protocol::ids::{LeaseId, ShardId};
+use leasehold_protocol::limits::TTL_MS_MAX;
+use leasehold_protocol::quarantine::Quarantine;
 use leasehold_protocol::reply::BackupShard;
 
 use crate::snapshot::{Decoder, SnapshotError};
@@ -50,6 +53,8 @@ pub struct Contents {
     pub shards: Vec<ShardContents>,
     /// The access policy, if the cluster had one.
     pub policy: Option<PolicyContents>,
+    /// The capacities that operators have set.
+    pub limits: Vec<Limit>,
 }
 
 /// The access policy in a backup.
@@ -81,6 +86,7 @@ pub struct Inspector {
     reader: BackupReader,
     shards: Vec<ShardContents>,
     policy: Option<PolicyContents>,
+    limits: Vec<Limit>,
     open: Option<(BackupShard, Decoder)>,
 }
 
@@ -92,7 +98,7 @@ impl Inspector {
 
     /// Reads the next bytes. After an error the inspector must not be used any more.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), Unsound> {
-        let Self { reader, shards, policy, open } = self;
+        let Self { reader, shards, policy, limits, open } = self;
         reader.feed(bytes, |found| match found {
             Found::Header(_) => Ok(()),
             Found::Shard(about) => {
@@ -114,6 +120,7 @@ impl Inspector {
                     return Err(Unsound::OtherState { shard, what });
                 }
                 shards.push(found);
+                limits.extend(state.limits());
                 *policy = policy.take().or_else(|| state.policy_contents());
                 Ok(())
             }
@@ -123,21 +130,32 @@ impl Inspector {
     /// Completes the check after all bytes were fed.
     pub fn finish(self) -> Result<Contents, Unsound> {
         let header = self.reader.finish()?;
-        Ok(Contents { header, shards: self.shards, policy: self.policy })
+        Ok(Contents { header, shards: self.shards, policy: self.policy, limits: self.limits })
     }
+}
+
+/// Returns for how long a client can rely on a lease with this TTL. One above `TTL_MS_MAX` is a minimum hold, whose
+/// holder relies on the TTL of its session.
+pub(crate) const fn relied_on_ms(ttl_ms: u32) -> u32 {
+    if ttl_ms > TTL_MS_MAX { 0 } else { ttl_ms }
 }
 
 impl State {
     /// Returns what a restore reports about this state. Walks all keys.
     pub fn contents(&self) -> ShardContents {
         let (holds, waiters) = (self.holds, self.waiters);
-        let queued = self.keys.iter().filter_map(|(_, entry)| {
-            entry.queue.iter().filter_map(|(_, waiter)| Some(waiter.own?.ttl_ms)).max()
+        let waiting = self.keys.iter().filter_map(|(_, entry)| {
+            entry
+                .queue
+                .iter()
+                .filter_map(|(_, waiter)| Some(relied_on_ms(waiter.own?.ttl_ms)))
+                .max()
         });
-        let ttl_ms_max = self.leases().map(|(_, ttl_ms)| ttl_ms).chain(queued).max().unwrap_or(0);
+        let live = self.leases().map(|(_, ttl_ms)| relied_on_ms(ttl_ms));
+        let ttl_ms_max = live.chain(waiting).max().unwrap_or(0);
         // If this cluster was itself restored, clients of the former one may rely on their locks for as
         // long as it waits.
-        let ttl_ms_max = ttl_ms_max.max(self.quarantine_ms());
+        let ttl_ms_max = ttl_ms_max.max(Quarantine::decode(self.quarantine_ms()).wait_ms);
         ShardContents { about: self.about(), holds, waiters, ttl_ms_max }
     }
 

@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use leasehold_protocol::codec;
-use leasehold_protocol::command::{ArchivedCommand, Command};
+use leasehold_protocol::command::{ArchivedCommand, Command, Level};
 use leasehold_protocol::member::MemberCommand;
 use rkyv::Deserialize;
 use rkyv::api::low::{LowDeserializer, deserialize};
@@ -22,7 +22,9 @@ const POLICY_VERSION: u8 = 3;
 /// The same bytes, in a batch that has a `MemberCommand::Forget`.
 const FORGET_VERSION: u8 = 4;
 /// The same bytes, in a batch that has a `Command::Upgrade` or a `Command::SwitchOver`.
-const UPGRADE_VERSION: u8 = 5;
+const LEVEL_2_VERSION: u8 = 5;
+/// The same bytes, in a batch that switches to `Level::V3`, or has a command of that level.
+const LEVEL_3_VERSION: u8 = 6;
 /// The same bytes, but a command of such a batch grants any number of holds.
 const UNLIMITED_VERSION: u8 = 1;
 
@@ -53,7 +55,7 @@ pub struct BatchView<'a> {
 #[non_exhaustive]
 pub enum DecodeError {
     /// Unknown format version: the batch was written by a newer build.
-    #[error("a batch of format version {0}; this build reads versions up to {UPGRADE_VERSION}")]
+    #[error("a batch of format version {0}; this build reads versions up to {LEVEL_3_VERSION}")]
     Version(u8),
     /// The bytes end too early or continue after the last command.
     #[error("a batch whose length does not fit its content")]
@@ -84,7 +86,7 @@ impl<'a> BatchView<'a> {
     pub fn of(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let grants_max = match bytes.first() {
             Some(&UNLIMITED_VERSION) => usize::MAX,
-            Some(&(BATCH_VERSION..=UPGRADE_VERSION)) => GRANTS_MAX,
+            Some(&(BATCH_VERSION..=LEVEL_3_VERSION)) => GRANTS_MAX,
             Some(&version) => return Err(DecodeError::Version(version)),
             None => return Err(DecodeError::Length),
         };
@@ -139,14 +141,16 @@ impl BatchWriter {
 
     /// Appends a command.
     pub fn push(&mut self, command: &Command) {
-        match command {
-            Command::Policy(_) => self.bytes[0] = self.bytes[0].max(POLICY_VERSION),
-            Command::Member(MemberCommand::Forget) => {
-                self.bytes[0] = self.bytes[0].max(FORGET_VERSION);
-            }
-            Command::Upgrade { .. } | Command::SwitchOver { .. } => self.bytes[0] = UPGRADE_VERSION,
-            _ => {}
-        }
+        let version = match command {
+            Command::Upgrade { to: Level::V3 }
+            | Command::RaiseTokens { .. }
+            | Command::RestoreLimit(_) => LEVEL_3_VERSION,
+            Command::Upgrade { .. } | Command::SwitchOver { .. } => LEVEL_2_VERSION,
+            Command::Member(MemberCommand::Forget) => FORGET_VERSION,
+            Command::Policy(_) => POLICY_VERSION,
+            _ => BATCH_VERSION,
+        };
+        self.bytes[0] = self.bytes[0].max(version);
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         codec::encode_into(command, &mut self.bytes);

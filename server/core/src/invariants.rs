@@ -218,8 +218,9 @@ fn check_end(state: &State, key: &Key, end: &End) -> Result<(), String> {
 }
 
 fn check_lease(state: &State, id: LeaseId, lease: &Lease) -> Result<(), String> {
+    let check_ttl_ms = if lease.own { Level::check_own_ttl_ms } else { Level::check_ttl_ms };
     ensure!(
-        state.level.check_ttl_ms(lease.ttl_ms.into()).is_ok(),
+        check_ttl_ms(state.level, lease.ttl_ms.into()).is_ok(),
         "lease {id}: TTL {}",
         lease.ttl_ms
     );
@@ -426,7 +427,7 @@ fn check_waiter(state: &State, key: &[u8], waiter: &Waiter) -> Result<(), String
     ensure!(waiter.own.is_none() || waiter.parts == 1, "waiter {lease}: one lease, several keys");
     ensure!(check_delay_ms(waiter.delay_ms).is_ok(), "waiter {lease}: a delay out of range");
     ensure!(check_value(waiter.value.as_slice()).is_ok(), "waiter {lease}: value too large");
-    let ttl_ok = |own: &OwnLease| state.level.check_ttl_ms(own.ttl_ms.into()).is_ok();
+    let ttl_ok = |own: &OwnLease| state.level.check_own_ttl_ms(own.ttl_ms.into()).is_ok();
     ensure!(waiter.own.as_ref().is_none_or(ttl_ok), "waiter {lease}: TTL of its own lease");
     Ok(())
 }

@@ -25,10 +25,12 @@
 //! leaders recorded as remaining, or else the whole TTL. So a take-over also costs O(1).
 //!
 //! The remaining time of a **silent** lease is recorded when half the TTL is left, and again after
-//! each further eighth. The periods measured by several leaders add up to one TTL, and so do the
+//! each further eighth; that of a long minimum hold as often as with the longest TTL. The periods measured by several leaders add up to one TTL, and so do the
 //! errors of their clocks. Therefore the pad is always that of the whole TTL.
 //!
 //! All times are nanoseconds of a monotonic clock that runs through suspend; the caller reads it.
+
+use leasehold_protocol::limits::TTL_MS_MAX;
 
 /// Nanoseconds of a millisecond.
 pub const NS_PER_MS: u64 = 1_000_000;
@@ -43,10 +45,20 @@ pub const fn pad_ms(ttl_ms: u32) -> u32 {
 /// Returns how much of its TTL a silent lease has left when its next record is due, in
 /// milliseconds, if the last record says `recorded_ms`. 0 means no further record.
 pub const fn record_at_ms(ttl_ms: u32, recorded_ms: Option<u32>) -> u32 {
-    let half = ttl_ms / 2;
-    let Some(recorded_ms) = recorded_ms else { return half };
-    let next = recorded_ms.saturating_sub(ttl_ms / 8);
-    if next < half { next } else { half }
+    let first = ttl_ms - paced_ms(ttl_ms).div_ceil(2);
+    let Some(recorded_ms) = recorded_ms else { return first };
+    let next = recorded_ms.saturating_sub(record_every_ms(ttl_ms));
+    if next < first { next } else { first }
+}
+
+/// Returns the time between two records of a silent lease, in milliseconds.
+pub const fn record_every_ms(ttl_ms: u32) -> u32 {
+    paced_ms(ttl_ms) / 8
+}
+
+/// A restart of all nodes repeats the time since the last record. For a minimum hold of a day, that must not be hours.
+const fn paced_ms(ttl_ms: u32) -> u32 {
+    if ttl_ms < TTL_MS_MAX { ttl_ms } else { TTL_MS_MAX }
 }
 
 /// The start from which a lease's time counts within one term.
@@ -140,6 +152,17 @@ mod tests {
     use leasehold_protocol::lease::validity;
 
     use super::*;
+
+    #[test]
+    fn a_hold_of_a_day_is_recorded_as_often_as_one_of_ten_minutes() {
+        for ttl_ms in [600_000, 86_400_000] {
+            let first = record_at_ms(ttl_ms, None);
+            assert_eq!(
+                (ttl_ms - first, first - record_at_ms(ttl_ms, Some(first))),
+                (300_000, 75_000)
+            );
+        }
+    }
 
     const SECOND_NS: u64 = 1_000 * NS_PER_MS;
 

@@ -15,13 +15,21 @@ impl State {
         self.level
     }
 
-    /// Applies the new rules to the present waiters too, which ends their deadlocks.
     pub(crate) fn raise_level(&mut self, step: &mut Step<'_>, to: Level) -> Outcome {
         if to <= self.level {
             return self.refusal(ErrorCode::ALREADY_BEGUN, Token(0));
         }
-        let (revision, mut keys) = (self.raise(step), Vec::new());
-        self.level = to;
+        let revision = self.raise(step);
+        let former = core::mem::replace(&mut self.level, to);
+        if former == Level::V1 {
+            self.order_present_waiters(step);
+        }
+        Outcome::Changed { token: Token(0), revision }
+    }
+
+    /// Applies the rules of `Level::V2` to the present waiters too, which ends their deadlocks.
+    fn order_present_waiters(&mut self, step: &mut Step<'_>) {
+        let mut keys = Vec::new();
         for (key, entry) in self.keys.iter() {
             let joint = || entry.queue.iter().map(|(_, waiter)| waiter).filter(|it| it.parts > 1);
             for waiter in joint().filter(|waiter| waiter.part == 0) {
@@ -30,6 +38,5 @@ impl State {
             keys.extend(joint().next().map(|_| key));
         }
         self.hand_over_all(step, keys);
-        Outcome::Changed { token: Token(0), revision }
     }
 }

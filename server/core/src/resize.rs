@@ -5,13 +5,13 @@
 
 use alloc::vec::Vec;
 
-use leasehold_protocol::command::Level;
+use leasehold_protocol::command::{Level, Limit};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Revision, Token};
 use leasehold_protocol::limits::RESIZED_MAX;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::shard::{check_key, check_label, check_limit};
+use leasehold_protocol::shard::{check_key, check_label, check_limit, check_restored_limit};
 
 use crate::blob::{Key, KeyRef};
 use crate::digest;
@@ -79,6 +79,10 @@ impl State {
         replaced.extend([former, known]);
         replaced.sort_unstable();
         replaced.dedup();
+        self.insert_limit(step, key, limit, replaced);
+    }
+
+    fn insert_limit(&mut self, step: &mut Step<'_>, key: &Key, limit: u32, replaced: Vec<u32>) {
         if self.resized.len() == RESIZED_MAX
             && let Some((oldest, _)) = self.resized.iter().min_by_key(|(_, it)| it.revision)
         {
@@ -87,6 +91,33 @@ impl State {
         let resized = Resized { limit, replaced, revision: self.raise(step).0 };
         self.sum.add(digest::resized(key, &resized));
         self.resized.insert(key.clone(), resized);
+    }
+
+    /// Returns the capacities that operators have set, the oldest first.
+    pub fn limits(&self) -> Vec<Limit> {
+        let mut all: Vec<_> = self.resized.iter().collect();
+        all.sort_by_key(|(_, resized)| resized.revision);
+        let limit = |(key, Resized { limit, replaced, .. }): (&Key, &Resized)| Limit {
+            key: key.to_vec(),
+            limit: *limit,
+            replaced: replaced.clone(),
+        };
+        all.into_iter().map(limit).collect()
+    }
+
+    pub(crate) fn restore_limit(&mut self, step: &mut Step<'_>, restored: Limit) -> Outcome {
+        if let Err(code) = check_restored_limit(&restored) {
+            return self.refusal(code, Token(0));
+        }
+        let Limit { key, limit, replaced } = restored;
+        let key = self.shared_key(KeyRef::new(&key));
+        // What an operator has set in this cluster is newer.
+        if self.resized.get(&key).is_none() && !key.ends_with(GROUP_SIZE) {
+            self.insert_limit(step, &key, limit, replaced);
+            // The quarantine may be over, and the semaphore in use. If the key is a lock now, this does nothing.
+            self.set_limit(step, &key, limit, b"restore");
+        }
+        Outcome::Changed { token: Token(0), revision: self.revision() }
     }
 
     fn forget_limit(&mut self, key: &Key) -> Option<Resized> {

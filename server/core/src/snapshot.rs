@@ -38,6 +38,8 @@ pub const SNAPSHOT_VERSION: u32 = 3;
 const POLICY_VERSION: u32 = 4;
 /// The same format, for a state at `Level::V2`.
 const LEVEL_2_VERSION: u32 = 5;
+/// The same format, for a state at `Level::V3`.
+const LEVEL_3_VERSION: u32 = 6;
 /// A block's payload is complete once it has this many bytes, so a chunk exceeds this by at most
 /// one item.
 pub const CHUNK_LEN: usize = 64 * 1024;

@@ -250,6 +250,12 @@ impl State {
             C::HandOver => self.continue_hand_over(step),
             C::Upgrade { to } => self.raise_level(step, native(to)),
             C::Policy(command) => self.change_policy(step, &native(command)),
+            C::RaiseTokens { .. } | C::RestoreLimit(_) if self.level < Level::V3 => {
+                self.refusal(ErrorCode::NOT_READY, Token(0))
+            }
+            C::RaiseTokens { to } => self.raise_tokens(step, native(to)),
+            C::RestoreLimit(limit) => self.restore_limit(step, native(limit)),
+            C::OpenInstallation { .. } => self.refusal(ErrorCode::INTERNAL_COMMAND, Token(0)),
         }
     }
 
@@ -264,6 +270,17 @@ impl State {
         self.begun = true;
         self.last_token = token_base.0;
         Outcome::Begun { revision }
+    }
+
+    fn raise_tokens(&mut self, step: &mut Step<'_>, to: Token) -> Outcome {
+        if to.0 >= TOKEN_MAX {
+            return self.refusal(ErrorCode::TOKENS_EXHAUSTED, Token(0));
+        }
+        if to.0 > self.last_token {
+            self.raise(step);
+            self.last_token = to.0;
+        }
+        Outcome::Changed { token: Token(0), revision: self.revision() }
     }
 
     /// Raises the revision, once per command, and returns it.
@@ -322,7 +339,7 @@ impl State {
         self.leases.into_iter().map(drop).chain(self.keys.into_pieces())
     }
 
-    /// Returns the token of the last grant, or the base if there was none.
+    /// Returns the token counter: no grant had a higher token, and each later one will.
     pub fn last_token(&self) -> Token {
         Token(self.last_token)
     }

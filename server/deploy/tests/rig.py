@@ -33,6 +33,12 @@ runroot = "{home}/run"
 """
 
 
+def end_quarantine(leasehold):
+    """Opens a new installation by its id, as the refusal of the bare command says."""
+    refusal = leasehold("end-quarantine --timeout 4m", code=None)
+    leasehold(re.search(r"by hand: leasehold (end-quarantine \w+)", refusal)[1])
+
+
 def run(*command, code=0, merged=False, **options):
     """Returns the output of a command, which must end with `code` unless that is None."""
     result = subprocess.run(
@@ -110,7 +116,7 @@ class Isolated(unittest.TestCase):
         self.start(*self.enter, *node, stderr=subprocess.DEVNULL)
         status = functools.partial(self.inside, programs / "leasehold", "status", code=None)
         until("it is ready", lambda: "1 of 1 nodes healthy" in status())
-        self.inside(programs / "leasehold", "end-quarantine", secret)
+        end_quarantine(lambda line, **options: self.inside(programs / "leasehold", *line.split(), secret, **options))
 
 
 class WithPodman(Isolated):

@@ -1,12 +1,13 @@
 """The image, the compose file and the Kubernetes manifest, under podman."""
 
+import functools
 import json
 import os
 import shutil
 import sys
 
 import yaml
-from rig import BASE, DIST, WithPodman, until
+from rig import BASE, DIST, WithPodman, end_quarantine, until
 
 PODS = ["leasehold-0", "leasehold-1", "leasehold-2"]
 DOMAIN = "leasehold.default.svc"
@@ -44,7 +45,8 @@ class Containers(WithPodman):
         self.inside(self.leaseholdd, "init", "--shared", "lock-1", "lock-2", "lock-3")
         compose = [sys.executable, "-m", "podman_compose", "--in-pod=false"]
         self.inside(*compose, "up", "-d")
-        self.operator("leasehold_default", "end-quarantine --timeout 1m")
+        files = f"--volume={self.home}/leasehold:/leasehold"
+        self.podman("run", "--rm", "--network=leasehold_default", "--user=0", files, self.image, "open", "--dir=/leasehold")
         self.assertEqual(self.healthy("leasehold_default"), {1: "epoll", 2: "epoll", 3: "epoll"})
         self.podman("healthcheck", "run", "leasehold_lock-1_1")
         first = self.token("leasehold_default")
@@ -121,7 +123,7 @@ class Containers(WithPodman):
         self.assertEqual(self.probe(PODS[0], "readinessProbe"), "503")
         for pod in PODS[1:]:
             self.start_pod(pod)
-        self.operator("pods", "end-quarantine --timeout 1m")
+        end_quarantine(functools.partial(self.operator, "pods"))
         self.assertEqual(self.healthy("pods"), {1: "epoll", 2: "epoll", 3: "epoll"})
         first = self.token("pods")
 

@@ -9,7 +9,7 @@ import time
 
 import rig
 from machines import API, SANDBOX_IMAGE, TOOLS, Kubernetes, is_supported
-from rig import BASE, DIST, ROOT, WithPodman, built, run, until
+from rig import BASE, DIST, ROOT, WithPodman, built, end_quarantine, run, until
 
 IMAGE = "localhost/leasehold:new"
 LAST, LAST_IMAGE = "d7bb92dc", "localhost/leasehold:last"
@@ -117,7 +117,7 @@ class RealKubernetes(WithPodman):
     def test_restores(self):
         self.create_namespace()
         tenants = "--tenant first --tenant second --tenant third --tenant"
-        self.assertIn("I hold the lock", self.shell(manual(PAGE, "Install").replace("--tenant", tenants)))
+        self.assertIn("I hold the lock", self.shell(until_its_end(manual(PAGE, "Install")).replace("--tenant", tenants)))
         self.forwarded("leaseholdd tenant apply --dir leasehold --from-env")
         for tenant, has_survivor in [("first", True), ("second", False)]:
             with self.subTest(has_survivor=has_survivor):
@@ -139,7 +139,7 @@ class RealKubernetes(WithPodman):
             "echo 'storage: { kind: emptyDir, configured: true }' > leasehold/kubernetes/storage.yaml\n"
             "leaseholdd kubernetes --dir leasehold\n"
         )
-        install = manual(PAGE, "Install").replace("\nkubectl ", f"\n{configure}kubectl ", 1)
+        install = until_its_end(manual(PAGE, "Install")).replace("\nkubectl ", f"\n{configure}kubectl ", 1)
         self.assertIn("I hold the lock", self.shell(install))
         self.start_holder(manual(PAGE, "Connect an application"))
         for generation in range(1, 4):
@@ -236,7 +236,7 @@ class RealKubernetes(WithPodman):
         until("the pods exist", lambda: len(self.pods()) == 3)
         self.helm(f"upgrade parent parent --set leasehold.image={IMAGE}")
         self.assertIn("at once", self.shell("./rollout.sh -n locks"))
-        self.ops("end-quarantine --timeout 4m")
+        end_quarantine(self.ops)
         self.assertEqual(self.kubectl("exec leasehold-0 -- id -u").strip(), "1000680000")
         limited = "resources: { limits: { memory: 64Mi } }\n      envFrom:"
         self.start_holder(manual(PAGE, "Connect an application").replace("envFrom:", limited))
@@ -294,7 +294,7 @@ class RealKubernetes(WithPodman):
 
         until("the new cluster refuses the key", is_refused)
         until("the holder knows of its loss", lambda: is_refused() and not self.holds())
-        self.ops("end-quarantine")
+        end_quarantine(self.ops)
         self.kubectl("delete pod/holder")
         self.start_holder(manual(PAGE, "Connect an application"))
 

@@ -30,7 +30,7 @@ class Debs(WithPodman):
             self.assertIn("nothing listens", self.on(host, "leaseholdd doctor"))
             self.on(host, "systemctl enable --now leaseholdd")
         self.assertIn("end-quarantine", self.client("red", "lock red/job --try -- true", code=None))
-        self.client("ops", "end-quarantine --timeout 1m")
+        self.on("lock-a", "leaseholdd open --dir prod")
         first = self.token("red")
         self.token("green")
         self.assertEqual([node["io"] for node in self.wait_healthy()["nodes"]], ["uring"] * 3)

@@ -24,7 +24,7 @@ class Recipes(WithPodman):
             self.on(host, "ln -s /programs/* /usr/local/bin")
         self.on(NODE, f"leaseholdd init --cluster prod --tenant reports --in-place {NODE}")
         self.start_node()
-        self.on(NODE, ". prod/clients/ops/env; leasehold end-quarantine --timeout 1m")
+        self.on(NODE, "leaseholdd open --dir prod")
         shutil.copy(Path(__file__).with_name("scheduler.pl"), self.shared)
         for host in HOSTS:
             self.on(host, manual(PAGE, None))

@@ -123,7 +123,7 @@ impl FastTime {
     }
 }
 
-/// Clocks. The wall clock is for display and for the choice of a new cluster's first tokens; no
+/// Clocks. The wall clock is for display and for the least value of the token counters; no
 /// decision of a running cluster depends on it.
 pub trait Clock: Clone + 'static {
     /// Returns the monotonic time.

@@ -155,7 +155,7 @@ impl ShardLedger {
         events: &[Event],
         violations: &Violations,
     ) {
-        if state.level() == Level::V2 {
+        if state.level() >= Level::V2 {
             self.upgraded_at.update(|at| at.or(Some(state.revision().0)));
         }
         let world = SimWorld::current();

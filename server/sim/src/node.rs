@@ -284,6 +284,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         },
         is_disposable: true,
         has_permissions: false,
+        keeps_old_rules: false,
         is_rolled_back: machine.image.get() == Image::Marked,
         boot: machine.boots(),
         nonce: [machine.boots() as u8; 16],

@@ -99,7 +99,10 @@ fn need_of_command(command: &Command) -> Need<'_> {
         Command::ForceRelease { key, .. } | Command::SetLimit { key, .. } => {
             Need::Key(Right::Force, key)
         }
-        Command::EndQuarantine => Need::Admin("end a quarantine"),
+        Command::RestoreLimit(_) => Need::Admin("restore a limit"),
+        Command::EndQuarantine | Command::OpenInstallation { .. } => {
+            Need::Admin("end a quarantine")
+        }
         Command::ShortenQuarantine { .. } => Need::Admin("reopen the cluster"),
         // Nobody is kept from giving back.
         Command::Cancel { .. }
@@ -117,6 +120,7 @@ fn need_of_command(command: &Command) -> Need<'_> {
         | Command::ForgetRemaining { .. }
         | Command::HandOver
         | Command::Upgrade { .. }
+        | Command::RaiseTokens { .. }
         | Command::Member(_)
         | Command::Policy(_) => Need::Internal,
     }

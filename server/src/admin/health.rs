@@ -73,6 +73,10 @@ pub struct ShardReport {
     pub votes: bool,
     /// Whether the shard has begun: its token base is applied.
     pub begun: bool,
+    /// Whether it has the rules of this release.
+    pub is_upgraded: bool,
+    /// Its token counter.
+    pub last_token: u64,
     /// Index of the last entry purged from the log.
     pub purged_index: u64,
     /// Time since the leader last showed a sign of a majority.
@@ -97,6 +101,8 @@ struct Shard {
     has_caught_up: AtomicBool,
     votes: AtomicBool,
     begun: AtomicBool,
+    is_upgraded: AtomicBool,
+    last_token: AtomicU64,
     purged_index: AtomicU64,
     silence_ms: AtomicU64,
     quarantine_ms: AtomicU32,
@@ -299,6 +305,8 @@ impl Health {
         cell.has_caught_up.store(report.has_caught_up, Ordering::Relaxed);
         cell.votes.store(report.votes, Ordering::Relaxed);
         cell.begun.store(report.begun, Ordering::Relaxed);
+        cell.is_upgraded.store(report.is_upgraded, Ordering::Relaxed);
+        cell.last_token.store(report.last_token, Ordering::Relaxed);
         cell.purged_index.store(report.purged_index, Ordering::Relaxed);
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
         cell.quarantine_ms.store(report.quarantine.encode(), Ordering::Relaxed);
@@ -354,6 +362,17 @@ impl Health {
     pub fn quarantine(&self) -> Option<Quarantine> {
         let of_shards = self.shards.iter().map(Shard::quarantine);
         of_shards.filter(|it| it.wait_ms > 0).max_by_key(|quarantine| quarantine.encode())
+    }
+
+    /// Returns the highest token counter of the shards.
+    pub fn highest_token(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.last_token.load(Ordering::Relaxed)).max().unwrap_or(0)
+    }
+
+    /// Returns whether this node is sure that no shard has switched to the rules of this release.
+    pub fn has_old_rules(&self) -> bool {
+        let is_old = |shard: &Shard| !shard.is_upgraded.load(Ordering::Relaxed);
+        self.shards.iter().all(|shard| is_old(shard) && shard.unready().is_none())
     }
 
     /// Returns whether any lease has a shorter TTL than this node accepts.
@@ -463,9 +482,9 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_rollback_release",
-        help: "Always 700, for 0.7.0: the oldest release that knows the rules of the shard.",
+        help: "The oldest release that knows the rules of the shard: 700 for 0.7.0, or 1200 for 0.12.0.",
         scale: 1.0,
-        value: |_| 700,
+        value: |shard| if shard.is_upgraded.load(Ordering::Relaxed) { 1200 } else { 700 },
     },
     ShardFamily {
         name: "leasehold_shard_stuck",
@@ -517,6 +536,8 @@ mod tests {
         has_caught_up: true,
         votes: true,
         begun: true,
+        is_upgraded: true,
+        last_token: 7,
         purged_index: 5,
         silence: Duration::ZERO,
         quarantine: Quarantine::decode(0),

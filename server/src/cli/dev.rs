@@ -34,6 +34,8 @@ pub struct Options {
     pub port: u16,
     /// Whether all connections are encrypted.
     pub secure: bool,
+    /// Whether the only node listens on all addresses.
+    pub is_exposed: bool,
     /// Whether the nodes have `Timings::FAST`.
     pub fast_failover: bool,
 }
@@ -130,4 +132,9 @@ fn announce(layout: &Layout) {
     STDOUT.send(lines.concat());
     STDOUT.wait(LOOK);
     line(format_args!("all nodes are ready; data and logs: {}", layout.dir.display()));
+    if layout.is_exposed {
+        line(format_args!(
+            "whoever reaches this machine can take any lock, and nothing is encrypted"
+        ));
+    }
 }

@@ -10,6 +10,7 @@
 //! DIR/removed/ID/    the files of a node that was removed
 //! DIR/last-node-id   the highest id so far, once the members have changed
 //! DIR/policy-*       the cluster and the edition of its policy that the permissions in DIR are based on
+//! DIR/unopened       the note that lets `open` open one cluster
 //! DIR/replaced/      the permissions that commands have overwritten
 //! ```
 
@@ -24,6 +25,7 @@ mod kubernetes;
 mod members;
 mod node;
 mod nodes;
+mod open;
 mod policy;
 mod reopen;
 mod revocations;
@@ -46,6 +48,7 @@ pub use self::kubernetes::Kubernetes;
 use self::kubernetes::Namespace;
 pub use self::members::{Member, Numbered};
 use self::nodes::Host;
+pub use self::open::Open;
 pub use self::policy::Apply;
 pub use self::reopen::Reopen;
 pub use self::secret::Secret;
@@ -189,6 +192,7 @@ impl Init {
              export LEASEHOLD_ENDPOINTS LEASEHOLD_CLUSTER\n"
         );
         cert::write_new(&dir.join(CLUSTER_ENV), &variables, 0o644)?;
+        open::write_note(dir)?;
         let mut clients = Directory::lock(dir)?;
         let mut permissions = client::create(&mut clients, OPERATOR, Credential::Certificate)?;
         permissions += client::OPERATOR_RIGHTS;
@@ -217,7 +221,7 @@ impl Init {
             let install = namespace.helm(&clients, "install", "--set image=YOUR_IMAGE --wait");
             return Ok(format!(
                 "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}\
-                 tell it, by hand and only this once, that no earlier cluster has granted locks:\n{}",
+                 open it, by hand and only this once; this prints the command, with the cluster's id:\n{}",
                 dir.display(),
                 namespace.secrets(&clients, "create --save-config"),
                 namespace.leasehold("end-quarantine --timeout 4m")
@@ -237,11 +241,9 @@ impl Init {
                 "mount the storage at each node's data-dir: docs/operate/storage.md\n"
             }
         };
-        let env = dir.join(CLIENTS).join(OPERATOR).join("env");
         format!(
-            "{mount}start the nodes, source {}, and open the new cluster, by hand and only this \
-             once:\n  leasehold end-quarantine\n",
-            env.display()
+            "{mount}start the nodes, and open the new cluster:\n  leaseholdd open --dir {}\n",
+            dir.display()
         )
     }
 }

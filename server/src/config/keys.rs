@@ -128,17 +128,17 @@ fn io(text: &str) -> Result<Option<Io>, String> {
     }
 }
 
-/// Refuses a release that cannot read what this one stores. To ignore it would end a rollback in silence.
-fn check_rollback(text: &str) -> Result<(), String> {
+/// Refuses a release whose rules no shard can keep. To ignore it would end a rollback in silence.
+fn keeps_old_rules(text: &str) -> Result<bool, String> {
     let numbers: Result<Vec<u32>, _> =
         text.trim_start_matches('v').split('.').map(str::parse).collect();
     match numbers.as_deref() {
-        Ok(&[0, 7..=10] | &[0, 7..=10, _]) => Ok(()),
+        Ok(&[0, 7..=11] | &[0, 7..=11, _]) => Ok(true),
         Ok(&[0, 1..7] | &[0, 1..7, _]) => Err(format!(
-            "this release cannot keep the way back to {text}; stay on 0.10.0, or remove the setting there \
+            "this release cannot keep the way back to {text}; stay on your release, or remove the setting there \
              and restart each node before you upgrade"
         )),
-        _ => Err(format!("\"{text}\" is no earlier release, such as 0.10.0")),
+        _ => Err(format!("\"{text}\" is no earlier release, such as 0.11.0")),
     }
 }
 
@@ -368,11 +368,11 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("0"),
         unit: "",
         range: "0..=4611686018427387904 (2^62)",
-        summary: "Starting token: a new cluster's fencing tokens are all higher",
-        details: "The value is read only when the cluster is created. Fencing tokens start above \
-            this value, and above the Unix time in milliseconds times 1024. A cluster that is created \
+        summary: "Lower limit of the fencing tokens",
+        details: "Fencing tokens follow the clock. With this setting they are also above this value, from the \
+            creation of the cluster or its next change of leader on. A cluster that is created \
             later with the same value starts higher still. Set \
-            it when you replace a lost cluster and the clock may be behind, or when `restore` or `doctor` \
+            it when you replace a lost cluster and the clock may be behind, or when `restore`, `status` or `doctor` \
             names a value. The node then also \
             accepts a clock that is earlier than its build date.",
         put: put!(cluster.token_floor = |text| number(text, 0, 1 << 62)),
@@ -453,7 +453,7 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "a path",
         summary: "Has no effect",
-        details: "No file opens a new cluster: run `leasehold end-quarantine`.",
+        details: "No file opens a new cluster: run `leaseholdd open`.",
         put: |_, _| Ok(()),
     },
     Key {
@@ -461,12 +461,13 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Text,
         placeholder: "VERSION",
-        fallback: Fallback::Unset("none"),
+        fallback: Fallback::Unset("the newest rules that all members know"),
         unit: "",
-        range: "a release from 0.7.0 to 0.10.0",
-        summary: "Has no effect",
-        details: "Each release in the range can read what this one stores.",
-        put: |_, text| check_rollback(text),
+        range: "a release from 0.7.0 to 0.11.0",
+        summary: "Keep the cluster able to return to this release",
+        details: "While any member has this setting, no shard takes the rules of 0.12.0. It cannot undo a switch \
+            that has happened. Set it as you upgrade the first node, and remove it before you start the older release.",
+        put: put!(process.keeps_old_rules = keeps_old_rules),
     },
     Key {
         name: "zone",

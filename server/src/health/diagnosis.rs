@@ -54,8 +54,15 @@ pub(super) fn diagnose(
 
 /// Returns the health for a client, with the reasons why it is not confirmed. Those come and go too
 /// quickly for the log and the metrics.
-pub fn answer_client(Diagnosis { reply, doubts, .. }: &Diagnosis) -> HealthReply {
+pub fn answer_client(
+    Diagnosis { reply, doubts, .. }: &Diagnosis,
+    has_old_rules: bool,
+) -> HealthReply {
     let mut reply = reply.clone();
+    if has_old_rules {
+        let text = "the cluster keeps the rules of 0.11.0: docs/operate/upgrade.md";
+        reply.problems.push(Kind::OldRules.warning(&[], text.to_owned()));
+    }
     if !doubts.is_empty() {
         let text = Refusal(doubts.clone()).to_string();
         reply.problems.push(Kind::Unconfirmed.warning(&[], text));

@@ -37,6 +37,7 @@ kinds! {
     RecoveryRisk = "recovery_risk", "take the step or correct the setting that the warning names; if a write has failed, make the keep-dir writable";
     SlowFailover = "slow_failover", "raise the TTLs, or see docs/operate/tune.md#fast-failover";
     IncompleteReload = "incomplete_reload", "read that node's log, and reload or restart it";
+    OldRules = Problem::OLD_RULES, "upgrade every node, and remove rollback-to: docs/operate/upgrade.md";
     Unconfirmed = Problem::UNCONFIRMED, "ask again in a few seconds";
 }
 

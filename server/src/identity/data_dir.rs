@@ -55,6 +55,7 @@ use self::files::{
 use super::birth::Promise;
 use super::file::{self, FileError, FileKind};
 use super::heritage::{Heritage, PendingRestore, STATEMENT_LASTS};
+use super::limits::{LIMITS, RestoredLimits};
 use super::policy::{POLICY, store_policy};
 use super::restore::RestorePlan;
 use super::upkeep::Loaded;
@@ -63,7 +64,8 @@ use crate::env::Clock as _;
 use crate::rt::clock::OsClock;
 
 /// The files that a restore may leave if it is interrupted before the directory has an owner.
-const LEFT_BY_RESTORE: [&str; 6] = [PID, RESTORE, "restore.new", POLICY, "policy.new", "owner.new"];
+const LEFT_BY_RESTORE: [&str; 8] =
+    [PID, RESTORE, "restore.new", POLICY, "policy.new", LIMITS, "limits.new", "owner.new"];
 
 /// The identity of a data directory. It is final once the node belongs to a cluster.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -269,6 +271,7 @@ impl DataDir {
         config: &Config,
         plan: &RestorePlan,
         policy: Option<&[u8]>,
+        limits: &RestoredLimits,
     ) -> Result<Self, DataDirError> {
         let path = config.process.data_dir.clone();
         Self::check_empty(&path)?;
@@ -280,6 +283,7 @@ impl DataDir {
         Self::check_empty(&path)?;
         // Written before the owner, so that an interrupted restore does not look like a fresh node.
         file::store(&path, RESTORE, FileKind::Restore, plan)?;
+        limits.store(config.keep_dir())?;
         let left = path.join(POLICY);
         if let Some(policy) = policy {
             store_policy(&path, policy)?;

@@ -23,8 +23,8 @@ use leasehold_protocol::codec::{self, Body};
 const MAGIC: &[u8; 8] = b"LEASEHLD";
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 20;
-/// Longest body, which only a policy comes near.
-const BODY_LEN_MAX: usize = leasehold_protocol::limits::POLICY_LEN_MAX;
+/// Longest body, by the size of its length.
+const BODY_LEN_MAX: usize = u32::MAX as usize;
 
 /// The kind of content. It is stored in the file, so that swapped files are noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,7 @@ pub(super) enum FileKind {
     Heritage = 11,
     Discarded = 12,
     Consent = 13,
+    Limits = 14,
 }
 
 /// Why a file of the data directory cannot be used.

@@ -12,9 +12,10 @@ use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::quarantine::{Closure, Quarantine};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::clocks::{advance, outrun, token_base};
 use super::file::{self, FileError, FileKind};
 use super::kept::{KEPT, Kept};
-use super::restore::{POLICY_WAIT_MS, RestorePlan, advance, outrun, quarantine_ms, token_base};
+use super::restore::{RESTORE_WAIT_MS, RestorePlan, quarantine_ms};
 use crate::config::HERITAGE_FILE;
 
 /// Keeps the file small. An older backup counts as one of an unrelated cluster.
@@ -206,7 +207,7 @@ impl Heritage {
         let unfinished_ms = self.quarantine().wait_ms;
         let longest_ms = quarantine_ms(self.ttl_ms, 0).max(unfinished_ms);
         // Nothing may be granted before every shard enforces the policy.
-        let least_ms = if self.policy.number > 0 { POLICY_WAIT_MS } else { 0 };
+        let least_ms = if self.policy.number > 0 { RESTORE_WAIT_MS } else { 0 };
         let encode = |wait_ms| Quarantine { closure, wait_ms }.encode();
         let Some(PendingRestore { plan, ttl_ms }) = self.restore else {
             let quarantine_ms = encode(longest_ms.max(least_ms));

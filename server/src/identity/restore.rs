@@ -7,24 +7,16 @@ use leasehold_core::backup::Contents;
 use leasehold_core::lease::pad_ms;
 use leasehold_protocol::birth::Restored;
 
+use super::clocks::{BASE_MAX, CLOCKS_DIFFER_MS, advance, outrun, token_base};
+
 /// Distance from the old cluster's last known lease id and revision to the new cluster's first
 /// ones: more than the old cluster can have used since.
 const COUNTER_STEP: u64 = 1 << 32;
-/// Binary logarithm of a rate, in tokens per millisecond, that no shard reaches, however busy it
-/// is. Tokens derived from a clock (`unix milliseconds << 10`) rise at this rate.
-const TOKEN_RATE_BITS: u32 = 10;
-/// The beginning of 2025, in Unix milliseconds. No cluster is older.
-const EPOCH_MS: u64 = 1_735_689_600_000;
-/// Difference between the clocks of machines, in milliseconds, up to which tokens rise from one
-/// restore to the next.
-const CLOCKS_DIFFER_MS: u64 = 60_000;
 /// What births since the backup can have added beyond the time that has passed: a few seconds each.
 const BIRTHS_MS: u64 = 86_400_000;
-/// The highest token base: above it, too few tokens would remain to be of use.
-const BASE_MAX: u64 = i64::MAX as u64 - 1;
 
-/// Shortest quarantine of a cluster with an access policy, in which the policy reaches all nodes.
-pub const POLICY_WAIT_MS: u32 = 5_000;
+/// Shortest quarantine of a cluster that inherits an access policy or limits, in which those reach all shards.
+pub const RESTORE_WAIT_MS: u32 = 5_000;
 
 /// Stored in the data directory for the birth, and kept there afterwards.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,30 +70,6 @@ impl RestorePlan {
     }
 }
 
-/// Returns a token that no cluster can have reached by now if it once stood at `token`.
-pub(super) fn outrun(token: u64, wall_ms: u64) -> u64 {
-    advance(token, wall_ms.saturating_sub(EPOCH_MS).saturating_add(CLOCKS_DIFFER_MS))
-}
-
-/// Returns a token that no cluster can reach from `token` in this time.
-pub(super) fn advance(token: u64, time_ms: u64) -> u64 {
-    token.saturating_add(time_ms.min(u64::MAX >> TOKEN_RATE_BITS) << TOKEN_RATE_BITS).min(BASE_MAX)
-}
-
-/// Returns the token above which a cluster starts that knows of no earlier one. It rises with the
-/// clock, also if the configured `token_floor` is far ahead.
-pub fn token_base(wall_ms: u64, token_floor: u64) -> u64 {
-    // The limit is far ahead of any clock, and still gives tokens that fit a signed 64-bit column.
-    let wall_ms = wall_ms.min(1 << 52);
-    let from_floor = if token_floor == 0 { 0 } else { outrun(token_floor, wall_ms) };
-    from_floor.max(wall_ms << TOKEN_RATE_BITS)
-}
-
-/// Returns whether a cluster that knew only its clock and `token_floor` would start below this token.
-pub fn is_ahead(token: u64, wall_ms: u64, token_floor: u64) -> bool {
-    token > token_base(wall_ms.saturating_add(CLOCKS_DIFFER_MS), token_floor)
-}
-
 /// Returns for how long a new cluster must grant nothing, in milliseconds, if no client of the old
 /// cluster used a TTL above `ttl_ms` and the old cluster has answered nobody for `silent_ms`.
 pub fn quarantine_ms(ttl_ms: u32, silent_ms: u64) -> u32 {
@@ -117,6 +85,7 @@ mod tests {
     use leasehold_protocol::reply::BackupShard;
 
     use super::*;
+    use crate::identity::clocks::{EPOCH_MS, TOKEN_RATE_BITS, is_ahead};
 
     const NOW_MS: u64 = EPOCH_MS + 1_000_000;
 
@@ -137,7 +106,7 @@ mod tests {
         let cluster = ClusterId([3; 16]);
         // Its clock was wrong. That does not matter.
         let header = BackupHeader { cluster, wall_ms: 2 * NOW_MS, shards: 2, key_hash: 1 };
-        Contents { header, shards: shards.to_vec(), policy: None }
+        Contents { header, shards: shards.to_vec(), policy: None, limits: Vec::new() }
     }
 
     #[test]

@@ -4,7 +4,11 @@
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::quarantine::Quarantine;
 
+use super::clocks::advance;
 use super::heritage::{Heritage, PendingRestore, Roster};
+
+/// Room for a hundred thousand grants.
+const HEADROOM_MS: u64 = 100;
 
 /// The heritage with which a node starts.
 #[derive(Clone, Debug)]
@@ -72,6 +76,20 @@ impl Heritage {
             updated.restore = updated.restore.map(PendingRestore::without_statement);
         }
         updated
+    }
+
+    /// Returns a record whose bound covers this token by itself. Otherwise, once a leader has raised the counter to
+    /// the clock, the next cluster would rely on a clock that is no earlier. The bound moves to the present, so that
+    /// ordinary grants rarely cause a write.
+    #[must_use]
+    pub fn covering(self, token: u64, wall_ms: u64, earliest_ms: u64) -> Self {
+        if token <= self.token_bound {
+            return self;
+        }
+        let Self { token_bound, dated_ms, .. } = self.as_of(wall_ms, earliest_ms);
+        // A counter that is ahead of this clock must not cause a write for every grant either.
+        let token_bound = token_bound.max(advance(token, HEADROOM_MS));
+        Self { token_bound, dated_ms, ..self }
     }
 
     /// Returns whether a data directory with this record must not be opened, because this node has been

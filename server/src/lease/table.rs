@@ -14,7 +14,7 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms};
+use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms, record_every_ms};
 use leasehold_core::{Map, RemainingTimes};
 use leasehold_protocol::ids::{LeaseId, Secret};
 use leasehold_protocol::limits::TTL_MS_MIN;
@@ -270,9 +270,8 @@ impl LeaseTable {
         if ends_at <= now {
             return Due::Now;
         }
-        // With more than half of the TTL left, the record is older than a renewal and about to be
-        // removed.
-        let is_silent = self.remaining_ms(lease, ttl_ms, now) <= ttl_ms / 2;
+        // Before the first record is due, any record is older than a renewal and about to be removed.
+        let is_silent = self.remaining_ms(lease, ttl_ms, now) <= record_at_ms(ttl_ms, None);
         let recorded_ms = entry.recording_ms.or(recorded_ms).filter(|_| is_silent);
         let next_ms = record_at_ms(ttl_ms, recorded_ms);
         // A record makes the next renewal wait for two commits, for which a short lease has no time.
@@ -286,8 +285,8 @@ impl LeaseTable {
         } else if entry.recording_ms.is_some() {
             // One record at a time: the next one follows when the outcome of this one should be
             // known.
-            let eighth = Duration::from_millis(u64::from(ttl_ms / 8));
-            Due::Later(now.after(eighth).min(ends_at))
+            let pause = Duration::from_millis(record_every_ms(ttl_ms).into());
+            Due::Later(now.after(pause).min(ends_at))
         } else {
             Due::Record
         }

@@ -33,8 +33,6 @@ pub enum TimerKind {
     Quarantine,
     /// Record the remaining quarantine.
     QuarantineRecord,
-    /// Look whether a closed shard was reopened.
-    Closed,
 }
 
 /// An entry of the wheel.

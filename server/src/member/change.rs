@@ -115,6 +115,8 @@ impl<E: Env> Membership<E> {
         let answer = rkyv::from_bytes::<BirthAnswer, rancor::Error>(&body);
         let answer = answer.map_err(|_| Refusal::from(ErrorCode::MALFORMED))?;
         self.check_fresh(node, &answer)?;
+        let is_too_old = |why| Refusal(ErrorCode::NODE_NOT_FRESH, why);
+        self.shard.check_newcomer(node, &peer_addr).await.map_err(is_too_old)?;
         let told = answer.member.client_addr;
         let client_addr = if client_addr.is_empty() { told } else { client_addr };
         Ok(MemberEntry { node, disk: answer.member.disk, peer_addr, client_addr })

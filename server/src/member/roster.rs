@@ -51,6 +51,11 @@ impl<E: Env> Membership<E> {
         has_begun.then(|| self.shard.quarantine())
     }
 
+    /// Resolves when that quarantine has ended.
+    pub async fn until_opened(&self) {
+        self.shard.until_opened().await;
+    }
+
     /// Returns whether a majority of the voters has stored the change that is under way. Otherwise those
     /// voters could lose their data, and found a cluster beside the one that has gone on without them.
     pub(super) async fn is_roster_stored(&self) -> bool {

@@ -125,7 +125,11 @@ impl<E: Env> Front for NodeFront<E> {
             Request::Load(request) => self.router.load(request, to, Origin::Client),
             Request::Health => match self.metrics.health().published() {
                 Some(published) => {
-                    to.send(&Reply::Health(health::answer_client(&published.diagnosis)));
+                    let has_old_rules = self.metrics.health().has_old_rules();
+                    to.send(&Reply::Health(health::answer_client(
+                        &published.diagnosis,
+                        has_old_rules,
+                    )));
                 }
                 None => to.error(ErrorCode::BUSY, NodeId(0)),
             },

@@ -10,6 +10,7 @@ use std::time::Duration;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, ShardId};
+use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
@@ -20,7 +21,7 @@ use super::open_files::Place;
 use super::setup::Setup;
 use super::start::Start;
 use super::wiring::{Part, Ports, ToCore, Wiring};
-use super::{Rt, publish, shards};
+use super::{Rt, limits, publish, shards};
 use crate::admin::Phase;
 use crate::env::{Clock, Env, give_way};
 use crate::error::NodeError;
@@ -101,6 +102,12 @@ pub async fn run_core<H: Host>(
     }
     running.start_membership(&record);
     running.start_policy_service(&record);
+    if let Some(founding) = running.base.founding.clone() {
+        let (record, route) = (Rc::clone(&record), running.router.own_route());
+        drop(Rt::<H>::spawn(
+            async move { limits::restore::<H>(&founding.dir, &record, route).await },
+        ));
+    }
     if core == 0 {
         setup.metrics.health().enter(Phase::Running);
     }
@@ -136,6 +143,9 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
     peers.seats.are_used.set(setup.start.rejoin);
     for (node, address) in &setup.peers {
         peers.set_address(if *node == setup.seat { setup.me.node } else { *node }, address.clone());
+    }
+    if setup.keeps_old_rules {
+        peers.capabilities.set(Capabilities::CURRENT.with(Capabilities::KEEPS_LEVEL_2));
     }
     if setup.is_rolled_back {
         peers.withdraw();

@@ -12,7 +12,7 @@ use crate::access::Remote;
 use crate::env::{Env, Net};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{FileError, Heritage, Loaded, Promise};
+use crate::identity::{FileError, Heritage, Loaded, Promise, RestoredLimits};
 use crate::raft::ApplySink;
 
 /// Both halves of a stream.
@@ -86,6 +86,14 @@ pub trait Directory: 'static {
     fn heritage(&self) -> Loaded;
     /// Replaces the heritage durably, without blocking the core.
     async fn keep(&self, heritage: Heritage) -> Result<(), FileError>;
+    /// Returns the limits that a restore has left, if any.
+    fn restored_limits(&self) -> Result<Option<RestoredLimits>, FileError> {
+        Ok(None)
+    }
+    /// Deletes them.
+    fn forget_restored_limits(&self) -> Result<(), FileError> {
+        Ok(())
+    }
     /// Returns whether an operator has lately run `leaseholdd bootstrap`.
     fn has_consent(&self) -> bool;
     /// Forgets that.

@@ -16,7 +16,7 @@ use crate::disk::linux::LinuxDisk;
 use crate::env::{ByteReader as _, Env};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{CoreDir, DataDir, FileError, Heritage, Loaded, Promise};
+use crate::identity::{CoreDir, DataDir, FileError, Heritage, Loaded, Promise, RestoredLimits};
 use crate::rt::clock::OsClock;
 use crate::rt::runtime::{Io, OsRt, Sleep};
 use crate::tls::{NodeNet, Reader, adopt};
@@ -155,6 +155,14 @@ impl Directory for DataDir {
     async fn keep(&self, heritage: Heritage) -> Result<(), FileError> {
         let dir = self.keep_dir().to_owned();
         Production::offload(move || heritage.store(&dir)).await
+    }
+
+    fn restored_limits(&self) -> Result<Option<RestoredLimits>, FileError> {
+        RestoredLimits::load(self.keep_dir())
+    }
+
+    fn forget_restored_limits(&self) -> Result<(), FileError> {
+        RestoredLimits::delete(self.keep_dir())
     }
 
     fn has_consent(&self) -> bool {

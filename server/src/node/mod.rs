@@ -10,6 +10,7 @@ mod backup;
 mod clients;
 mod core;
 mod host;
+mod limits;
 mod linux;
 pub(crate) mod memory;
 mod notify;

@@ -154,6 +154,7 @@ fn setup(
         },
         is_disposable: std::env::var_os(DISPOSABLE_VAR).is_some_and(|value| value == "1"),
         has_permissions: cluster.permissions.is_some(),
+        keeps_old_rules: process.keeps_old_rules,
         is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
         boot: dir.boot(),
         nonce: dir.nonce(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leasehold_protocol::command::Level;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::member::Standing;
 
@@ -94,6 +95,8 @@ fn publish_shards<E: Env>(
             has_caught_up: shard.group().has_caught_up(),
             votes: shard.group().membership().votes(me) && !is_joining,
             begun: state.begun(),
+            is_upgraded: state.level() == Level::V3,
+            last_token: state.last_token().0,
             purged_index: raft.purged_index,
             silence: shard.group().silent_for(),
             quarantine: shard.quarantine(),

@@ -36,6 +36,8 @@ pub struct Setup {
     pub is_disposable: bool,
     /// Whether the key `permissions` is set.
     pub has_permissions: bool,
+    /// Whether the key `rollback-to` keeps the shards at the rules of the last release.
+    pub keeps_old_rules: bool,
     /// Whether its data directory was found to be an old image.
     pub is_rolled_back: bool,
     /// Number of times that the data directory was opened.

@@ -56,6 +56,7 @@ pub(super) async fn open<H: Host>(
         access: setup.access.clone(),
         state_size_max: setup.limits.state_size_max,
         ttl_ms_max: setup.start.ttl_ms_max,
+        token_floor: setup.start.token_floor,
     };
     let mut shards = Vec::new();
     for id in (0..record.shards).skip(core).step_by(setup.cores).map(ShardId) {

@@ -210,7 +210,10 @@ impl<H: Host> Start<H> {
 
     async fn pause_while_running(&self, rounds: &mut Rounds) {
         let clock = self.host.clock();
-        H::Env::doze(if rounds.asks { PAUSE_MAX } else { LOOK_EVERY }).await;
+        let pause = H::Env::doze(if rounds.asks { PAUSE_MAX } else { LOOK_EVERY });
+        // Until `keep-dir` knows of an opening, the next cluster would need an operator.
+        let membership = self.membership.get().expect("the node runs");
+        Rt::<H>::select2(pause, membership.until_opened()).await;
         if !self.report(clock.wall_ms()).needs_answers() {
             rounds.worked_at = clock.now();
         }

@@ -43,6 +43,11 @@ impl GroupMembers {
         self.voters.as_slice() == std::slice::from_ref(voters)
     }
 
+    /// Returns whether these nodes are a majority of each set of voters.
+    pub fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.voters.iter().all(|set| 2 * set.intersection(nodes).count() > set.len())
+    }
+
     /// Returns whether the node votes in one of the sets.
     pub fn votes(&self, node: NodeId) -> bool {
         self.voters.iter().any(|set| set.contains(&node))

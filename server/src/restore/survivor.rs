@@ -27,9 +27,11 @@ struct Input {
 
 /// Returns what a restore needs from the data directory of a node that is not running.
 pub(super) fn read(path: &Path) -> Result<Contents, RestoreError> {
-    let (header, found) = read_shards(path, |state| (state.contents(), state.policy_contents()))?;
-    let (shards, policies): (_, Vec<_>) = found.into_iter().unzip();
-    Ok(Contents { header, shards, policy: policies.into_iter().flatten().next() })
+    let look = |state: &State| (state.contents(), state.policy_contents(), state.limits());
+    let (header, found) = read_shards(path, look)?;
+    let (shards, policies, limits): (_, Vec<_>, Vec<_>) = found.into_iter().collect();
+    let policy = policies.into_iter().flatten().next();
+    Ok(Contents { header, shards, policy, limits: limits.concat() })
 }
 
 /// Rebuilds the state of each shard, and returns what `look` makes of them, in ascending order.

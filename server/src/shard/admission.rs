@@ -107,11 +107,14 @@ pub(super) const fn frees(command: &Command) -> bool {
         | Command::ShortenQuarantine { .. }
         | Command::HandOver
         | Command::Upgrade { .. }
+        | Command::RaiseTokens { .. }
+        | Command::OpenInstallation { .. }
         | Command::RecordRemaining { .. }
         | Command::ForgetRemaining { .. }
         | Command::Member(_)
         | Command::Policy(_) => true,
         Command::Open { .. }
+        | Command::RestoreLimit(_)
         | Command::Acquire { .. }
         | Command::AcquireAll { .. }
         | Command::Convert { .. }

@@ -67,6 +67,7 @@ pub(super) fn size_of_command(command: &Command) -> usize {
                 caller(who.acks.len()) + keys + value.len()
             }
             Command::SetLimit { key, who, .. } => key.len() + who.len(),
+            Command::RestoreLimit(limit) => limit.key.len() + size_of_val(&*limit.replaced),
             Command::ReleaseOwn { key, .. }
             | Command::EndForced { key, .. }
             | Command::EndDelay { key, .. } => key.len(),
@@ -85,6 +86,8 @@ pub(super) fn size_of_command(command: &Command) -> usize {
             | Command::ShortenQuarantine { .. }
             | Command::HandOver
             | Command::Upgrade { .. }
+            | Command::RaiseTokens { .. }
+            | Command::OpenInstallation { .. }
             | Command::Policy(_)
             | Command::Expire { .. }
             | Command::TimeOut { .. } => 0,

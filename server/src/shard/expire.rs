@@ -65,7 +65,6 @@ impl<E: Env> Shard<E> {
     /// as one task.
     pub async fn run_leadership(self: Rc<Self>, beginning: impl Into<Beginning>) {
         let beginning: Beginning = beginning.into();
-        self.had_holders.learn(beginning);
         self.recount_usage();
         loop {
             let leadership = self.group.leadership();
@@ -291,7 +290,7 @@ impl<E: Env> Shard<E> {
                     self.named.forget(Subject::Delay(*token));
                 }
                 EventKind::QuarantineBegan { .. } if leading => self.set_quarantine(),
-                EventKind::QuarantineEnded if leading => self.quarantine_ended(),
+                EventKind::QuarantineEnded => self.quarantine_ended(),
                 _ => {}
             }
         }
@@ -322,9 +321,8 @@ impl<E: Env> Shard<E> {
                     let command = Command::EndDelay { key: key.clone(), token };
                     self.propose_timer(leadership, command, TimerKind::Delay(key, token));
                 }
-                TimerKind::Closed | TimerKind::Quarantine | TimerKind::QuarantineRecord
+                TimerKind::Quarantine | TimerKind::QuarantineRecord
                     if !self.still_quarantined() => {}
-                TimerKind::Closed => self.wait_unless_closed(),
                 TimerKind::QuarantineRecord => self.record_quarantine(leadership),
                 TimerKind::Quarantine => {
                     let kind = TimerKind::Quarantine;
@@ -374,10 +372,7 @@ impl<E: Env> Shard<E> {
                 let demand = state.contended(key).map(|key| self.demand_at(key, blocker));
                 Some((blocker, demand.unwrap_or(Demand::Nobody), Source::of_key(key)))
             }
-            TimerKind::Leases(_)
-            | TimerKind::Closed
-            | TimerKind::Quarantine
-            | TimerKind::QuarantineRecord => None,
+            TimerKind::Leases(_) | TimerKind::Quarantine | TimerKind::QuarantineRecord => None,
         };
         let shard = Rc::clone(self);
         let slot = self.internal_slot(leadership, move |outcome| {

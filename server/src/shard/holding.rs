@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leasehold_protocol::command::{Command, OwnLease};
+use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::request::RenewRequest;
 
 use super::Shard;
@@ -39,7 +40,8 @@ impl<E: Env> Shard<E> {
 fn note_holding(ttl_ms: u32, to: &ReplyTo, now: MonoTime) {
     if let Some(connection) = to.pass().and_then(|pass| pass.connection) {
         // A living client renews after a third of the TTL, and reconnects after two thirds at the latest.
-        let half_ttl = Duration::from_millis(ttl_ms.into()) / 2;
+        // A longer minimum hold is renewed as often as its session.
+        let half_ttl = Duration::from_millis(ttl_ms.min(TTL_MS_MAX).into()) / 2;
         connection.extend_holding(now.after(half_ttl));
     }
 }

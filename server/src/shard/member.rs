@@ -54,6 +54,17 @@ pub(super) struct Membership {
     progress: RefCell<(u64, Vec<ShardProgress>)>,
 }
 
+impl Membership {
+    /// Returns false if another step is in progress. Otherwise none begins until `end_step`.
+    pub(super) fn begin_step(&self) -> bool {
+        !self.stepping.replace(true)
+    }
+
+    pub(super) fn end_step(&self) {
+        self.stepping.set(false);
+    }
+}
+
 impl<E: Env> Shard<E> {
     /// Takes one step towards the goal if this node leads; otherwise forwards the request.
     pub(super) fn group_step(
@@ -66,14 +77,14 @@ impl<E: Env> Shard<E> {
         let Some(leadership) = self.leads() else {
             return self.pass_on(Request::GroupStep(request), timeout_ms, to, origin);
         };
-        if self.membership.stepping.replace(true) {
+        if !self.membership.begin_step() {
             return self.busy(&to);
         }
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let step = shard.step(leadership, &request);
             let step = E::Rt::timeout(Self::timeout(timeout_ms), step).await;
-            shard.membership.stepping.set(false);
+            shard.membership.end_step();
             let (done, behind, waits) = match step {
                 Ok(Ok(Step::Done)) => (true, 0, String::new()),
                 Ok(Ok(Step::Waits { behind, what })) => (false, behind, what),
@@ -183,6 +194,9 @@ impl<E: Env> Shard<E> {
     ) -> Result<Step, MemberError> {
         match seen.nodes.get(&entry.node) {
             None => {
+                if let Err(why) = self.check_newcomer(entry.node, &entry.peer_addr).await {
+                    return Ok(Step::waits(why));
+                }
                 let member = member_of(entry);
                 self.group.add_learner(leadership, seen, entry.node, member).await?;
                 Ok(Step::waits("the node begins to receive the log"))

@@ -47,6 +47,7 @@ mod shorten;
 mod silent_leases;
 mod slot;
 mod switch_over;
+mod tokens;
 mod usage;
 mod waits;
 mod watch;
@@ -57,6 +58,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_core::{Change, Changes, State};
+use leasehold_protocol::command::Level;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
 use leasehold_protocol::peer::special::URGENT_PROBE;
@@ -76,6 +78,7 @@ use self::waits::Waits;
 use crate::access::{Access, Usage};
 use crate::admin::{CoreHandle, Counter};
 use crate::audited::Audited;
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime};
 use crate::lease::{CoreWheel, LeaseTable, ShardTimers};
 use crate::raft::{Group, Leadership, Peers};
@@ -140,6 +143,8 @@ pub struct ShardCore<E: Env> {
     pub state_size_max: usize,
     /// Longest TTL that a client may ask for, in milliseconds.
     pub ttl_ms_max: u32,
+    /// The key `token-floor`.
+    pub token_floor: u64,
 }
 
 /// One shard on one node. Each feature keeps its state in a type of its own, whose fields only its module sees.
@@ -179,7 +184,7 @@ pub struct Shard<E: Env> {
     cleanup: Cleanup,
     hands_over: deferred::HandsOver,
     upgrade: level::Upgrade,
-    had_holders: quarantine::HadHolders,
+    tokens: tokens::Tokens,
     end_log: end_log::EndLog,
 
     // What every node tells of the applied events.
@@ -189,6 +194,8 @@ pub struct Shard<E: Env> {
     gaps: missed_losses::Gaps,
     causes: RefCell<Causes>,
     audited: Option<Rc<RefCell<Audited>>>,
+    /// Raised when a quarantine has ended.
+    opened: Notify,
 }
 
 impl<E: Env> Shard<E> {
@@ -238,7 +245,7 @@ impl<E: Env> Shard<E> {
             cleanup: Cleanup::default(),
             hands_over: deferred::HandsOver::default(),
             upgrade: level::Upgrade::default(),
-            had_holders: quarantine::HadHolders::default(),
+            tokens: tokens::Tokens::new(core.token_floor),
             end_log: end_log::EndLog::default(),
             watches,
             freshness: Freshness::default(),
@@ -246,6 +253,7 @@ impl<E: Env> Shard<E> {
             gaps: missed_losses::Gaps::default(),
             causes: RefCell::default(),
             audited,
+            opened: Notify::default(),
         });
         shard.listen_for_endings();
         shard.listen_for_roll_calls();
@@ -356,9 +364,10 @@ impl<E: Env> Shard<E> {
     /// get them after the callers have their replies. Continues hand-overs that they left unfinished.
     pub fn answered(self: &Rc<Self>) {
         self.continue_hand_over();
-        if !self.is_upgraded() && self.leads().is_some() {
+        if self.level() == Level::V1 && self.leads().is_some() {
             self.upgrade.may_be_due();
         }
+        self.follow_quarantine();
         if self.may_have_named_deadlines() {
             self.named.expect();
         }

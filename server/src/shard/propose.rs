@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use leasehold_protocol::command::{Caller, Command, Level, OwnLease};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::ids::{NodeId, Token};
 use leasehold_protocol::limits::{TTL_MS_MAX, TTL_MS_MIN};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::CommandRequest;
 use leasehold_protocol::shard::{
-    check_delay_ms, check_key, check_label, check_limit, check_mode, check_reason, check_shard,
-    check_value, check_wants,
+    check_delay_ms, check_key, check_label, check_limit, check_mode, check_reason,
+    check_restored_limit, check_shard, check_value, check_wants,
 };
 use openraft::AsyncRuntime;
 
@@ -65,7 +65,9 @@ impl<E: Env> Shard<E> {
             return to.send(&error(code, self.why(code), NodeId(0), 0));
         }
         if self.leads().is_some()
-            && let Err(refusal) = self.check_quarantine(&mut request.command)
+            && let Err(refusal) = self
+                .check_quarantine(&mut request.command)
+                .and_then(|()| self.check_level(&request.command))
         {
             return to.send(&refusal);
         }
@@ -187,6 +189,10 @@ impl<E: Env> Shard<E> {
                 check_label(who)?;
                 key
             }
+            Command::RestoreLimit(limit) => {
+                check_restored_limit(limit)?;
+                &limit.key
+            }
             Command::Convert { key, mode, .. } => {
                 check_mode(*mode)?;
                 key
@@ -207,6 +213,7 @@ impl<E: Env> Shard<E> {
             | Command::ReleaseAll { .. }
             | Command::Close { .. }
             | Command::EndQuarantine
+            | Command::OpenInstallation { .. }
             | Command::ShortenQuarantine { .. } => {
                 return Ok(());
             }
@@ -214,6 +221,7 @@ impl<E: Env> Shard<E> {
             | Command::BeginRestored { .. }
             | Command::HandOver
             | Command::Upgrade { .. }
+            | Command::RaiseTokens { .. }
             | Command::RecordRemaining { .. }
             | Command::ForgetRemaining { .. }
             | Command::Expire { .. }
@@ -237,7 +245,7 @@ impl<E: Env> Shard<E> {
     fn check_own_ttl(&self, ttl_ms: u32) -> Result<(), ErrorCode> {
         match ttl_ms.checked_sub(OwnLease::MIN_HOLD) {
             Some(min_hold_ms) => {
-                self.check_ttl(Level::V2.check_ttl_ms(min_hold_ms.into())?.min(self.ttl_ms_max))
+                self.check_ttl(Level::V3.check_own_ttl_ms(min_hold_ms.into())?.min(self.ttl_ms_max))
             }
             None => self.check_ttl(ttl_ms),
         }
@@ -282,7 +290,7 @@ impl<E: Env> Shard<E> {
                 self.keep_pace().await;
             }
             self.group.until_entries_are_taken().await;
-            self.propose_pending();
+            self.propose_pending(self.least_token().await);
         }
     }
 
@@ -312,7 +320,7 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    fn propose_pending(self: &Rc<Self>) {
+    fn propose_pending(self: &Rc<Self>, least_token: Token) {
         let Some(leadership) = self.leads() else {
             let slots = self.proposals.queue.borrow_mut().take_all();
             return self.refuse_all(slots, ErrorCode::NOT_LEADER);
@@ -323,8 +331,16 @@ impl<E: Env> Shard<E> {
             let state = &*self.state.borrow();
             let wall_ms = self.clock.wall_ms();
             let leases = &*self.leases.borrow();
-            let moment =
-                Moment { leadership, now, wall_ms, state, leases, room, window: self.window() };
+            let moment = Moment {
+                leadership,
+                now,
+                wall_ms,
+                least_token,
+                state,
+                leases,
+                room,
+                window: self.window(),
+            };
             let waited =
                 |time: Duration| self.metrics.record(Distribution::Queue, time.as_nanos() as u64);
             self.proposals.queue.borrow_mut().take(moment, waited)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use leasehold_core::{BatchWriter, State};
 use leasehold_protocol::command::Command;
-use leasehold_protocol::ids::LeaseId;
+use leasehold_protocol::ids::{LeaseId, Token};
 
 use super::admission::Room;
 use super::byte_window::ByteWindow;
@@ -26,8 +26,8 @@ use crate::raft::{BATCH_LEN_MAX, EntryData, Leadership};
 
 /// Maximum number of commands in one entry.
 const BATCH_COMMANDS_MAX: usize = 1024;
-/// An upper bound for the bytes of an entry without commands.
-const HEADER_LEN_MAX: usize = 64;
+/// An upper bound for the bytes of an entry without commands, except for `RaiseTokens`.
+const HEADER_LEN_MAX: usize = 192;
 /// A batch of this many commands does not wait for more.
 const SMALL_BATCH_COMMANDS: usize = 64;
 /// Maximum number of proposals in flight.
@@ -62,6 +62,8 @@ pub(super) struct Moment<'a> {
     pub(super) leadership: Leadership,
     pub(super) now: MonoTime,
     pub(super) wall_ms: u64,
+    /// No key may be granted before the token counter has reached this.
+    pub(super) least_token: Token,
     pub(super) state: &'a State,
     pub(super) leases: &'a LeaseTable,
     pub(super) room: Room,
@@ -239,15 +241,19 @@ impl Proposer {
     fn begin(&mut self, moment: Moment<'_>, cost: u64, bytes_max: usize) -> Entry {
         // Fairness only selects the commands. Unless some are left behind, they enter the log as they came.
         self.chosen.sort_by_key(|queued| queued.serial);
-        let commands = self.chosen.len();
         let mut writer = BatchWriter::with_capacity(moment.wall_ms, bytes_max);
-        let mut slots = Vec::with_capacity(commands);
+        let mut slots = Vec::with_capacity(self.chosen.len());
+        // Every entry begins with this until one is applied, so no grant depends on the fate of an earlier entry.
+        if moment.state.last_token() < moment.least_token {
+            writer.push(&Command::RaiseTokens { to: moment.least_token });
+            slots.push(Slot { recipient: None, ..Slot::internal(None, moment.now, drop) });
+        }
         for queued in self.chosen.drain(..) {
             writer.push(&queued.command);
             slots.push(queued.slot);
         }
         let data = EntryData::from(writer.finish());
-        let bytes = data.bytes().len();
+        let (bytes, commands) = (data.bytes().len(), slots.len());
         let proposal = self.next_proposal;
         self.next_proposal += 1;
         self.in_flight.insert(proposal, Proposal { slots, bytes, cost });
@@ -329,8 +335,16 @@ mod tests {
         let window = Window::new(Duration::from_secs(1));
         let room = Room::Enough;
         let leases = &LeaseTable::default();
-        let moment =
-            Moment { leadership: LEADS, now: MonoTime(0), wall_ms: 0, state, leases, room, window };
+        let moment = Moment {
+            leadership: LEADS,
+            now: MonoTime(0),
+            wall_ms: 0,
+            least_token: Token(0),
+            state,
+            leases,
+            room,
+            window,
+        };
         proposer.take(moment, |_| {})
     }
 

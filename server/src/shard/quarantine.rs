@@ -7,23 +7,23 @@
 //! case.
 //!
 //! In a closed cluster, no time counts, because the old cluster may run until an operator says that it
-//! is gone. `end-quarantine` skips the wait, and `reopen` begins it.
+//! is gone. `reopen` begins the wait. Only the statement that this very cluster is a new installation skips it.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::birth::{BirthRecord, Restored};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{NodeId, Token};
+use leasehold_protocol::ids::{ClusterId, NodeId, Token};
 use leasehold_protocol::quarantine::Quarantine;
 use leasehold_protocol::reply::Reply;
 
 use super::Shard;
-use super::level::needs_upgrade;
 use crate::env::{Clock, Env};
-use crate::identity::QuarantineAdvice;
+use crate::identity::{
+    QuarantineAdvice, QuarantineRefusal, RESTORE_WAIT_MS, accepts_as_installation,
+};
 use crate::lease::TimerKind;
 use crate::raft::Leadership;
 use crate::reply::error;
@@ -32,8 +32,6 @@ use crate::reply::error;
 const RETRY_AFTER_MS: u32 = 1_000;
 /// How often a leader records the remaining quarantine.
 const RECORD_EVERY: Duration = Duration::from_secs(10);
-/// How often the leader of a closed shard looks whether it was reopened. That command has no event.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// How a shard begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,49 +66,49 @@ impl Beginning {
     }
 }
 
-/// See `Restored::has_had_holders`. It is assumed until the shard's beginning is known.
-pub(super) struct HadHolders(Cell<bool>);
-
-impl Default for HadHolders {
-    fn default() -> Self {
-        Self(Cell::new(true))
-    }
-}
-
-impl HadHolders {
-    pub(super) fn learn(&self, beginning: Beginning) {
-        self.0.set(beginning.restored.is_some_and(|it| it.has_had_holders()));
-    }
-}
-
 impl<E: Env> Shard<E> {
-    /// Lets the leader check a client's command against the quarantine and the rules, and returns its refusal, if any.
+    /// Lets the leader check a client's command against the quarantine, and returns its refusal, if any. An
+    /// operator's command becomes the one for the log.
     pub(super) fn check_quarantine(&self, command: &mut Command) -> Result<(), Reply> {
         let (has_begun, keeps_out) = {
             let state = self.state.borrow();
             (state.begun(), state.keeps_out(command))
         };
-        let code = ErrorCode::NOT_READY;
-        let not_ready = || error(code, code.text().to_owned(), NodeId(0), 0);
         match command {
             _ if keeps_out => Err(self.quarantined()),
-            _ if needs_upgrade(command) && !self.is_upgraded() => Err(not_ready()),
             // The command that begins the quarantine may still be on its way.
-            Command::EndQuarantine | Command::ShortenQuarantine { .. } if !has_begun => {
-                Err(not_ready())
+            Command::EndQuarantine
+            | Command::OpenInstallation { .. }
+            | Command::ShortenQuarantine { .. }
+                if !has_begun =>
+            {
+                let code = ErrorCode::NOT_READY;
+                Err(error(code, code.text().to_owned(), NodeId(0), 0))
             }
-            // The options of `restore` shorten such a quarantine. An installer must not end it by mistake.
-            Command::EndQuarantine if self.had_holders.0.get() && self.still_quarantined() => {
-                let text = format!("The quarantine cannot be ended: {}", self.advice());
-                Err(error(ErrorCode::INTERNAL_COMMAND, text, NodeId(0), 0))
+            Command::EndQuarantine => self.check_installation(ClusterId::UNKNOWN),
+            Command::OpenInstallation { cluster } => {
+                self.check_installation(*cluster)?;
+                *command = Command::EndQuarantine;
+                Ok(())
             }
-            // So an operator can only begin the wait, and a second request changes nothing.
+            // Any time below that of the closure opens the cluster, so it is also limited to the wait.
             Command::ShortenQuarantine { remaining_ms } => {
-                *remaining_ms = self.recorded_quarantine().wait_ms;
+                let wait_ms = self.recorded_quarantine().wait_ms;
+                *remaining_ms = wait_ms.min(RESTORE_WAIT_MS.max(*remaining_ms));
                 Ok(())
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_installation(&self, named: ClusterId) -> Result<(), Reply> {
+        let (own, closure) = (self.peers.cluster(), self.recorded_quarantine().closure);
+        if accepts_as_installation(own, closure, named) || !self.still_quarantined() {
+            return Ok(());
+        }
+        let refusal = QuarantineRefusal(closure, own);
+        let text = format!("The quarantine cannot be ended: {refusal}");
+        Err(error(ErrorCode::INTERNAL_COMMAND, text, NodeId(0), 0))
     }
 
     fn quarantined(&self) -> Reply {
@@ -139,8 +137,7 @@ impl<E: Env> Shard<E> {
             return Quarantine::default();
         }
         let recorded = self.recorded_quarantine();
-        let is_closed = self.timers.borrow().when(&TimerKind::Closed).is_some();
-        let wait_ms = if self.term.leadership().is_some() && !is_closed {
+        let wait_ms = if self.term.leadership().is_some() && recorded.closure.is_none() {
             self.quarantine_timer().unwrap_or_default().as_millis() as u32
         } else {
             recorded.wait_ms
@@ -159,21 +156,24 @@ impl<E: Env> Shard<E> {
     pub(super) fn set_quarantine(&self) {
         if self.still_quarantined() {
             tracing::warn!(shard = self.id.0, "{}", self.advice());
-            self.wait_unless_closed();
+            self.follow_quarantine();
         }
     }
 
-    /// Begins the wait for the old leases, or else looks again later.
-    pub(super) fn wait_unless_closed(&self) {
-        let Quarantine { closure, wait_ms } = self.recorded_quarantine();
-        let now = self.clock.slow_now();
-        if closure.is_some() {
-            return self.set_timer(now.after(LOOK_EVERY), TimerKind::Closed);
+    /// Lets a leader's wait end as early as the state allows. `reopen` changes that without an event.
+    #[inline]
+    pub(super) fn follow_quarantine(&self) {
+        let Quarantine { closure: None, wait_ms: wait_ms @ 1.. } = self.recorded_quarantine()
+        else {
+            return;
+        };
+        let (now, wait) = (self.clock.slow_now(), Duration::from_millis(wait_ms.into()));
+        let is_sooner = self.quarantine_timer().is_none_or(|left| wait < left);
+        if self.term.leadership().is_some() && is_sooner {
+            tracing::info!(shard = self.id.0, quarantine_ms = wait_ms, "waits for the old leases");
+            self.set_timer(now.after(wait), TimerKind::Quarantine);
+            self.set_timer(now.after(RECORD_EVERY), TimerKind::QuarantineRecord);
         }
-        tracing::info!(shard = self.id.0, quarantine_ms = wait_ms, "waits for the old leases");
-        let wait = Duration::from_millis(u64::from(wait_ms));
-        self.set_timer(now.after(wait), TimerKind::Quarantine);
-        self.set_timer(now.after(RECORD_EVERY), TimerKind::QuarantineRecord);
     }
 
     /// Records the remaining time for the next leader. The quarantine never becomes longer, so the
@@ -189,12 +189,20 @@ impl<E: Env> Shard<E> {
         self.state.borrow().quarantine_ms() > 0
     }
 
-    /// Removes the timers of the quarantine, which is over, and logs that.
+    /// Resolves when the next quarantine ends.
+    pub async fn until_opened(&self) {
+        self.opened.since(self.opened.version()).await;
+    }
+
     pub(super) fn quarantine_ended(&self) {
-        let mut timers = self.timers.borrow_mut();
-        timers.cancel(&TimerKind::Closed);
-        timers.cancel(&TimerKind::Quarantine);
-        timers.cancel(&TimerKind::QuarantineRecord);
-        tracing::info!(shard = self.id.0, "keys are granted from now on");
+        self.opened.notify_all();
+        // The old cluster may have granted keys since this leader last read the clocks.
+        self.tokens.forget_clocks();
+        if self.term.leadership().is_some() {
+            let mut timers = self.timers.borrow_mut();
+            timers.cancel(&TimerKind::Quarantine);
+            timers.cancel(&TimerKind::QuarantineRecord);
+            tracing::info!(shard = self.id.0, "keys are granted from now on");
+        }
     }
 }

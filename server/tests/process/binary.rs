@@ -258,6 +258,27 @@ fn dev_prints_endpoints_and_stops_its_nodes() {
     assert!(!log.contains("panicked"), "{log}");
 }
 
+/// 127.0.0.2 stands for a container's address: a node on 127.0.0.1 does not answer there.
+#[test]
+fn an_exposed_dev_answers_at_another_address_and_says_that_it_has_no_protection() {
+    let mut process = Guard(leaseholdd(&["dev", "--expose", "--port", "0"]).spawn().unwrap());
+    let mut endpoints = String::new();
+    BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut endpoints).unwrap();
+    let port: u16 = endpoints
+        .trim_end()
+        .strip_prefix("LEASEHOLD_ENDPOINTS=127.0.0.1:")
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!(is_ready(&format!("127.0.0.2:{}", port + 2)));
+    TcpStream::connect(("127.0.0.2", port)).unwrap();
+    let mut stderr = process.0.stderr.take().unwrap();
+    stop(process);
+    let mut said = String::new();
+    stderr.read_to_string(&mut said).unwrap();
+    assert!(said.contains("can take any lock"), "{said}");
+}
+
 #[test]
 fn nodes_of_a_killed_dev_end_with_it() {
     let Dev { mut process, dir, .. } = dev();

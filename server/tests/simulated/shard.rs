@@ -21,6 +21,7 @@ mod neighbours;
 mod notices;
 mod remaining;
 mod sharing;
+mod tokens;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -93,6 +94,7 @@ fn start_measured_shard(
         access: Access::default(),
         state_size_max: STATE_SIZE_MAX,
         ttl_ms_max: TTL_MS_MAX,
+        token_floor: 0,
     };
     let Running { group, state, peers, seen, .. } = running.clone();
     let shard = Shard::new(SHARD, group, state, peers.clone(), core, None);

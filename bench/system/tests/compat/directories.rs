@@ -100,11 +100,21 @@ impl Site {
         self.start_with("")
     }
 
+    /// Returns the command line that opens the running cluster as a new installation.
+    fn opening(&self) -> String {
+        let printed = self.client("clients/ops", "--json status").stdout;
+        let status: serde_json::Value = serde_json::from_str(&printed).unwrap_or_default();
+        format!(
+            "--json end-quarantine --yes {}",
+            status["cluster_id"].as_str().unwrap_or("unknown")
+        )
+    }
+
     fn start_with(&self, flags: &str) -> Running {
         let is_new = !self.path("data").exists();
         let node = Running::start(self.on_host("127.0.0.1", format!("start {flags}").trim_end()));
         if is_new {
-            until("it is open", || self.client("clients/ops", "end-quarantine --yes").code == 0);
+            until("it is open", || self.client("clients/ops", &self.opening()).code == 0);
         }
         until("the node serves", || self.client("clients/ops", "status --wait-healthy").code == 0);
         node

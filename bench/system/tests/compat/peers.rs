@@ -25,6 +25,7 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         ("canvass", Capabilities::CANVASS),
         ("forget", Capabilities::FORGET),
         ("level 2", Capabilities::LEVEL_2),
+        ("level 3", Capabilities::LEVEL_3),
     ] {
         assert!(Capabilities::CURRENT.contains(capability), "{name}");
         let mut body = Vec::new();

@@ -36,5 +36,5 @@ fn status_and_the_metric_name_the_release_as_before() {
 fn a_way_back_that_cannot_be_kept_is_refused() {
     let output = run(program("leaseholdd check-config --node-id=1 --data-dir=d --rollback-to=0.6"));
     assert_eq!(output.code, 2, "{output:?}");
-    assert!(output.stderr.contains("stay on 0.10.0"), "{output:?}");
+    assert!(output.stderr.contains("stay on your release"), "{output:?}");
 }

@@ -180,7 +180,7 @@ fn slow_once_a_policy_is_applied_no_change_needs_a_reload() {
     let (site, own, port) = one_node();
     let _node = site.start(port);
     let run = |line: &str| succeeds(connected(site.0.path(), line));
-    site.operate("end-quarantine");
+    succeeds(connected(site.0.path(), "open"));
     site.operate("status --wait-healthy");
     site.copy_ci("certificate");
     run("tenant token ci --apply");
@@ -213,7 +213,7 @@ fn slow_new_nodes_join_by_the_printed_steps_and_clients_find_them() {
     let _slot = process::beside_others();
     let (site, _, port) = one_node();
     let first = site.start(port);
-    site.operate("end-quarantine");
+    succeeds(connected(site.0.path(), "open"));
     site.operate("status --wait-healthy");
     let _others = [(); 2].map(|()| {
         let port = three_ports();

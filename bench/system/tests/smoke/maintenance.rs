@@ -12,7 +12,7 @@ use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::init::{client, ended, files, leaseholdd, succeeds, three_ports};
+use crate::init::{client, connected, ended, files, leaseholdd, succeeds, three_ports};
 
 /// The clients work for as long as this file exists.
 const WORKING: &str = "working";
@@ -34,7 +34,7 @@ impl Site {
         fs::write(site.path(WORKING), "").expect("written");
         (1..=3).for_each(|id| site.start(id));
         until("it is founded", || client("bash", &site.path("clients/ops"), "member list").0 == 0);
-        site.operate("end-quarantine");
+        succeeds(connected(site.home.path(), "open"));
         site.operate("status --wait-healthy");
         site
     }

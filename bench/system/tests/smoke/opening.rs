@@ -22,17 +22,26 @@ const TRY: &str = "lock k --ttl 2s --try -- true";
 const TTL_MAX: Duration = Duration::from_secs(5);
 
 /// Nodes that are configured by hand.
-fn spec(nodes: u64) -> Spec {
+pub(crate) fn spec(nodes: u64) -> Spec {
     Spec { nodes, is_disposable: false, ..Spec::default() }.flag("ttl-max-s", TTL_MAX.as_secs())
 }
 
-fn install(spec: Spec) -> Cluster {
+pub(crate) fn install(spec: Spec) -> Cluster {
     let cluster = Cluster::start(spec).expect("a cluster");
-    assert_has(&ask(&cluster, "end-quarantine --timeout 1m"), "from now on");
+    assert_has(&ask(&cluster, &opening(&cluster)), "from now on");
     cluster
 }
 
-fn await_closed(cluster: &Cluster) {
+/// Returns the command line that the cluster names for opening it as a new installation.
+pub(crate) fn opening(cluster: &Cluster) -> String {
+    let refusal = ask(cluster, "end-quarantine --timeout 1m");
+    let (_, rest) =
+        refusal.split_once("run this by hand: leasehold end-quarantine ").expect(&refusal);
+    let id: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
+    format!("end-quarantine {id}")
+}
+
+pub(crate) fn await_closed(cluster: &Cluster) {
     until("it is closed", || ask(cluster, "status --timeout 2s").starts_with("CLOSED"));
 }
 
@@ -47,7 +56,7 @@ fn assert_stays_closed(cluster: &Cluster) {
 fn every_tool_names_the_command_that_opens_a_new_installation() {
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { shards: 2, ..spec(1) }).expect("a cluster");
-    let step = "run `leasehold end-quarantine`";
+    let step = "run `leaseholdd open --dir DIR`";
     for line in [TRY, "status", "why k"] {
         until(line, || ask(&cluster, line).contains(step));
     }
@@ -55,7 +64,7 @@ fn every_tool_names_the_command_that_opens_a_new_installation() {
     let status = cluster.cli(&["status", "--json"]);
     assert_eq!(status.status.code(), Some(122));
     assert_has(&status.text(), r#""is_closed":true"#);
-    assert_has(&ask(&cluster, "end-quarantine"), "from now on");
+    assert_has(&ask(&cluster, &opening(&cluster)), "from now on");
     assert!(!ask(&cluster, "status").contains(step));
     token(&cluster);
     for line in ["end-quarantine", "reopen"] {
@@ -80,7 +89,7 @@ fn slow_no_file_and_no_timer_opens_it_and_the_wait_begins_with_the_reopening() {
     assert_stays_closed(&cluster);
 
     let reopened = Instant::now();
-    assert_has(&ask(&cluster, "reopen"), "grants locks in 5");
+    assert_has(&ask(&cluster, "reopen"), "grants locks in ");
     // The next leader knows that it is open.
     ask(&cluster, "transfer-leader");
     assert!(token(&cluster) > first && reopened.elapsed() > TTL_MAX);
@@ -127,8 +136,9 @@ fn slow_keep_dir_opens_only_what_was_open_and_a_majority_remembers() {
     assert_stays_closed(&cluster);
 
     // Node 3 misses the opening.
+    let line = opening(&cluster);
     cluster.kill(3).expect("it runs");
-    until("it opens", || ask(&cluster, "end-quarantine").contains("from now on"));
+    until("it opens", || ask(&cluster, &line).contains("from now on"));
     let first = token(&cluster);
     until("node 1 has stored it", || {
         let heritage = Heritage::load(&cluster.data_dir(1).with_extension("keep"));
@@ -149,13 +159,13 @@ fn slow_keep_dir_opens_only_what_was_open_and_a_majority_remembers() {
     assert!(first < second && second < token(&cluster));
 }
 
-fn restore(cluster: &mut Cluster, backup: &str) -> String {
+pub(crate) fn restore(cluster: &mut Cluster, backup: &str) -> String {
     cut_power(cluster, &[1], &[]);
     let flags = ["--old-cluster-silent-for=1h", "--from"];
     on_node(cluster, 1, "restore").args(flags).arg(cluster.path().join(backup)).succeeds().text()
 }
 
-fn back_up(cluster: &Cluster, name: &str) {
+pub(crate) fn back_up(cluster: &Cluster, name: &str) {
     ask(cluster, &format!("backup create {}", cluster.path().join(name).display()));
 }
 
@@ -203,7 +213,7 @@ fn slow_a_restore_of_tokens_ahead_of_the_clock_waits_for_their_floor() {
     restart_with(&mut cluster, 1, &[]);
     tokens.push(token(&cluster));
     cut_power(&mut cluster, &[1], &[1]);
-    ask(&cluster, "end-quarantine --timeout 1m");
+    ask(&cluster, &opening(&cluster));
     tokens.push(token(&cluster));
     assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
 }

@@ -38,6 +38,14 @@ impl Site {
 
     /// The same with further lines in each node's configuration.
     pub(crate) fn start_with(home: TempDir, nodes: usize, flags: &str, settings: &str) -> Self {
+        let site = Self::closed(home, nodes, flags, settings);
+        site.run("open --dir prod");
+        site.await_health();
+        site
+    }
+
+    /// The same before the cluster is opened.
+    pub(crate) fn closed(home: TempDir, nodes: usize, flags: &str, settings: &str) -> Self {
         let ports: Vec<_> = (0..nodes).map(|_| three_ports()).collect();
         let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut site = Self { nodes: Vec::new(), ports, home };
@@ -56,11 +64,11 @@ impl Site {
                 text.split_inclusive('\n').filter(|line| !is_replaced(line)).collect();
             fs::write(config, text + settings).expect("written");
         }
-        site.copy("hosts", "prod");
+        // Only the original opens the cluster.
+        fs::rename(site.path("hosts"), site.path("prod")).expect("moved");
+        site.copy("prod", "hosts");
         site.copy("prod/clients/ci", "leaked");
         site.nodes = (1..=nodes).map(|id| site.spawn(id)).collect();
-        until("the cluster is open", || site.ask("prod/clients/ops", "end-quarantine").0 == 0);
-        site.await_health();
         site
     }
 

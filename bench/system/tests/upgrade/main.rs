@@ -7,6 +7,7 @@ mod commands;
 mod group;
 mod guard;
 mod holds;
+mod level;
 mod listing;
 mod load;
 mod members;

@@ -58,6 +58,7 @@ fn sent_and_refused(recording: &Recording) -> (BTreeSet<u8>, BTreeSet<u8>) {
         let is_allowed = match (index, subkind) {
             (0, _) => subkind == Some(CAPABILITIES),
             (_, None) => true,
+            (_, Some(CAPABILITIES)) => true,
             (_, Some(DEADLINES)) => announced.contains(Capabilities::DEADLINES),
             (_, Some(SNAPSHOT_PLACE)) => announced.contains(Capabilities::SNAPSHOT_PLACE),
             (_, Some(CANVASS)) => announced.contains(Capabilities::CANVASS),

@@ -3,7 +3,6 @@
 use leasehold_check::history::FaultKind;
 use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::PATIENCE;
-use leasehold_harness::command::Run as _;
 use leasehold_protocol::member::SEATS;
 
 use crate::holds::LongHolds;
@@ -25,8 +24,7 @@ fn rejoin(rig: &mut Rig, seat: u64, version: Version, leader: u64) {
 #[test]
 fn emptied_nodes_of_both_versions_rejoin_during_an_upgrade_and_a_rollback() {
     let spec = calm().flag("rejoin", true).flag("keep-dir", "{data-dir}.keep");
-    let mut rig = Rig::start(Version::Old, spec.flag("first-start-file", "{data-dir}.missing"));
-    rig.command_line(Version::Old).args(["end-quarantine", "--yes"]).succeeds();
+    let mut rig = Rig::start(Version::Old, spec);
     let mut holds = LongHolds::take(&mut rig);
     let load = Load::start(&mut rig);
     let mut passed = |step: &str| {

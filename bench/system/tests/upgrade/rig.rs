@@ -27,6 +27,8 @@ pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) recorder: Recorder,
     versions: BTreeMap<u64, Version>,
+    /// Whether new nodes get `rollback-to`.
+    pub(crate) keeps_way_back: bool,
     /// Rigs take turns, because the load of one would cause elections in another.
     _turn: MutexGuard<'static, ()>,
 }
@@ -44,7 +46,13 @@ impl Rig {
         });
         let cluster = cluster.expect("a cluster");
         let versions = cluster.ids().map(|node| (node, Version::Old)).collect();
-        let mut rig = Self { cluster, recorder: Recorder::new(), versions, _turn: turn };
+        let mut rig = Self {
+            cluster,
+            recorder: Recorder::new(),
+            versions,
+            keeps_way_back: true,
+            _turn: turn,
+        };
         if version == Version::New {
             (1..=3).for_each(|node| rig.replace(node, version));
         }
@@ -52,7 +60,9 @@ impl Rig {
     }
 
     /// Makes the next programs that are started those of this version.
-    fn select(&mut self, version: Version) {
+    pub(crate) fn select(&mut self, version: Version) {
+        let is_held_back = self.keeps_way_back && version == Version::New;
+        self.cluster.set_flag("rollback-to", is_held_back.then_some("0.11.0"));
         self.cluster.use_programs(&version.programs());
     }
 

@@ -46,7 +46,7 @@ fn short_ttls_and_switch_overs_work_during_an_upgrade_and_a_rollback() {
 /// Unlike `Rig::replace`, this tolerates the unplanned elections that fast timings bring.
 fn restart_as_leader(rig: &mut Rig, node: u64, version: Version) {
     rig.cluster.kill(node).expect("it ends");
-    rig.cluster.use_programs(&version.programs());
+    rig.select(version);
     rig.cluster.revive(node).expect("it starts");
     ask(rig, version, &format!("transfer-leader --to {node}"));
 }

@@ -54,7 +54,7 @@ pub(super) use self::runner::run_partition;
 pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
 pub(super) use self::witness::Witness;
 use super::exit::{CliError, LOST, NOT_ACQUIRED};
-use super::options::{Options, time, ttl};
+use super::options::{Options, TTL_MAX, min_hold, time, ttl};
 use super::waiting::{Place, Waiting};
 
 /// First argument of the keeper's process.
@@ -113,9 +113,9 @@ pub(super) struct Args {
     /// Capacity of the semaphore, 1 to 1024; all its clients must give the same number
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
-    /// Minimum hold, 1s to 10m: the key stays locked this long after the grant, even if the command
+    /// Minimum hold, 1s to 24h: the key stays locked this long after the grant, even if the command
     /// exits sooner. It is also the lock's TTL if the cluster allows one this long; otherwise --ttl is
-    #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "also")]
+    #[arg(long, value_name = "TIME", value_parser = min_hold, conflicts_with = "also")]
     min_hold: Option<Duration>,
     /// Exit with this code if another client holds the lock, or the wait for it times out. With 0 and
     /// --quiet, print nothing then. With --min-hold, a hold that is older than that still gives 120
@@ -392,7 +392,8 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
 
 /// Runs a command under a hold.
 pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, CliError> {
-    let (ttl, wait) = (job.min_hold.unwrap_or(job.term.ttl), job.term.wait());
+    let could_be_ttl = |time: &Duration| *time <= TTL_MAX;
+    let (ttl, wait) = (job.min_hold.filter(could_be_ttl).unwrap_or(job.term.ttl), job.term.wait());
     let grace = job.term.grace.unwrap_or(ttl / 5);
     if !(GRACE_MIN..=GRACE_MAX).contains(&grace) {
         return Err(CliError::Usage(format!(

@@ -16,7 +16,7 @@ use super::item::{
     WaiterItem,
 };
 use super::{
-    BLOCK_HEADER_LEN, BLOCK_LEN_MAX, LEVEL_2_VERSION, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION,
+    BLOCK_HEADER_LEN, BLOCK_LEN_MAX, LEVEL_3_VERSION, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION,
 };
 use crate::blob::{Blob, Key, KeyRef};
 use crate::cow::Probe;
@@ -40,7 +40,7 @@ pub enum SnapshotError {
     NotASnapshot,
     /// Unknown format version.
     #[error(
-        "a snapshot of format version {0}; this build reads {SNAPSHOT_VERSION} to {LEVEL_2_VERSION}"
+        "a snapshot of format version {0}; this build reads {SNAPSHOT_VERSION} to {LEVEL_3_VERSION}"
     )]
     Version(u32),
     /// A block's stated length is above the limit.
@@ -238,7 +238,7 @@ impl Decoder {
             return Err(SnapshotError::NotASnapshot);
         }
         let version = u32::from_le_bytes(version.try_into().expect("4 bytes follow the magic"));
-        if !matches!(version, SNAPSHOT_VERSION..=LEVEL_2_VERSION) {
+        if !matches!(version, SNAPSHOT_VERSION..=LEVEL_3_VERSION) {
             return Err(SnapshotError::Version(version));
         }
         self.version = version;

@@ -19,8 +19,10 @@ use super::item::{
     RemainingItem, ResizedItem, WaiterItem,
 };
 use super::{
-    BLOCK_HEADER_LEN, CHUNK_LEN, LEVEL_2_VERSION, MAGIC, POLICY_VERSION, SNAPSHOT_VERSION,
+    BLOCK_HEADER_LEN, CHUNK_LEN, LEVEL_2_VERSION, LEVEL_3_VERSION, MAGIC, POLICY_VERSION,
+    SNAPSHOT_VERSION,
 };
+use crate::backup::relied_on_ms;
 use crate::blob::Key;
 use crate::cow::{IntoIter, Map};
 use crate::ends;
@@ -113,13 +115,12 @@ impl Encoder {
 
     /// Captures the current state, to be written without the secrets of its leases: enough to see
     /// what existed, but not enough to act for any lease. Remaining TTLs are omitted too, because
-    /// only the next leader needs them. So is what `Level::V2` adds: earlier releases can then restore a backup.
-    /// Only `Decoder::redacted` reads the result.
+    /// only the next leader needs them. It has the lowest level that its contents allow, so that earlier
+    /// releases can restore a backup. Only `Decoder::redacted` reads the result.
     pub fn redacted(state: &State) -> Self {
         Self {
             redacted: true,
-            level: None,
-            resized: Map::default().into_iter(),
+            level: (!state.resized.is_empty()).then_some(Level::V2),
             remaining: Map::default().into_iter(),
             ..Self::new(state)
         }
@@ -239,6 +240,7 @@ impl Iterator for Encoder {
             self.begun = true;
             chunk.extend_from_slice(&MAGIC);
             let version = match (self.level, &self.policy) {
+                (Some(Level::V3), _) => LEVEL_3_VERSION,
                 (Some(_), _) => LEVEL_2_VERSION,
                 (None, Some(_)) => POLICY_VERSION,
                 (None, None) => SNAPSHOT_VERSION,
@@ -264,10 +266,10 @@ impl Iterator for Encoder {
 
 fn for_backup(mut item: Item) -> Item {
     match &mut item {
-        // A restore takes only an upper bound from the TTLs, and earlier releases refuse short ones.
+        // A restore takes only an upper bound from the TTLs, and earlier releases refuse short and long ones.
         Item::Lease(LeaseItem { secret, ttl_ms, .. })
         | Item::Waiter(WaiterItem { own: Some(OwnLease { secret, ttl_ms }), .. }) => {
-            (*secret, *ttl_ms) = (Secret::default(), TTL_MS_MIN.max(*ttl_ms));
+            (*secret, *ttl_ms) = (Secret::default(), TTL_MS_MIN.max(relied_on_ms(*ttl_ms)));
         }
         _ => {}
     }

@@ -89,6 +89,9 @@ pub(crate) fn command_name(command: &Command) -> &'static str {
         Command::HandOver => "hand_over",
         Command::Upgrade { .. } => "upgrade",
         Command::SwitchOver { .. } => "switch_over",
+        Command::RaiseTokens { .. } => "raise_tokens",
+        Command::RestoreLimit(_) => "restore_limit",
+        Command::OpenInstallation { .. } => "open_installation",
     }
 }
 

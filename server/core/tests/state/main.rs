@@ -4,6 +4,7 @@ mod batch;
 mod common;
 mod hostile;
 mod leaders;
+mod level_3;
 mod model;
 mod packed;
 mod resize;

@@ -1,7 +1,6 @@
 //! A semaphore that an operator resizes, beside workers that state other capacities.
 
 use leasehold_core::State;
-use leasehold_core::snapshot::{Decoder, Encoder};
 use leasehold_protocol::command::{Caller, Command, Level, Want};
 use leasehold_protocol::ids::{Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::limits::RESIZED_MAX;
@@ -92,15 +91,4 @@ fn the_oldest_change_makes_room() {
         shard.resize(&key, 4);
     }
     assert_eq!(["0", "1"].map(|key| shard.capacity_for(key, 3)), [3, 4]);
-}
-
-/// Releases before 0.7.0 could not restore it otherwise.
-#[test]
-fn a_backup_omits_the_new_capacities() {
-    let mut shard = Shard::new(Level::V2);
-    assert_eq!(shard.take(&["pool"], 1, 3), "granted");
-    shard.resize("pool", 5);
-    let mut backup = Decoder::redacted();
-    Encoder::redacted(&shard.0).for_each(|chunk| backup.feed(&chunk).expect("sound"));
-    assert_eq!(backup.finish().expect("whole").level(), Level::V1);
 }

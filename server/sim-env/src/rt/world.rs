@@ -230,7 +230,7 @@ impl SimWorld {
         self.with_domain(domain, |d| d.jump(now_ns, by.as_nanos() as u64));
     }
 
-    /// Steps the domain's wall clock, on which nothing may depend.
+    /// Steps the domain's wall clock, on which no lease may depend.
     pub fn step_wall(&self, domain: DomainId, by_ms: i64) {
         self.with_domain(domain, |d| d.wall_offset_ms += by_ms);
     }

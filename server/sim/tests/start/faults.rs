@@ -45,6 +45,13 @@ pub(crate) enum Fault {
     ForgetRecovery,
     /// One runs `leaseholdd bootstrap` unasked, even if a volume can return.
     Bootstrap,
+    /// The disks of all machines are copied.
+    TakeImage,
+    /// That copy is put back, or one from before the first cluster was opened.
+    OldImage,
+    UnopenedImage,
+    /// The operator's directory is replaced by a copy from before that opening.
+    OldDirectory,
     Add,
     Remove,
     Replace,
@@ -121,6 +128,10 @@ impl World {
                 self.machines[at].is_up = false;
             }
             Fault::Bootstrap if !machine.own.is_member() => self.consent(at),
+            Fault::TakeImage => self.images[1] = Some(self.image()),
+            Fault::OldImage => self.put_back(&*self.images[1].clone()?),
+            Fault::UnopenedImage => self.put_back(&*self.images[0].clone()?),
+            Fault::OldDirectory => self.put_back_directory(),
             Fault::Add => self.change(true, None)?,
             Fault::Remove => self.change(false, Some(at))?,
             Fault::Replace => self.change(true, Some(at))?,

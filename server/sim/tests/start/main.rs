@@ -2,8 +2,10 @@
 //! those of production; Raft is one fact: a cluster works while a majority of its voters runs.
 //!
 //! No order may give two clusters, a lower token, too short a quarantine or an older policy. From every
-//! state, each step that the nodes advise must be just as safe, and lead to a working cluster.
+//! state, each step that the nodes advise must be just as safe, and lead to a working cluster. The installer
+//! may run again in every state.
 
+mod copies;
 mod faults;
 mod machine;
 mod node;
@@ -15,8 +17,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use faults::Fault::{
     self, Add, Bootstrap, CallOffRecovery, Deaf, Die, FillKeepDir, ForgetRecovery, LoseKeepDir,
-    Mute, PowerCut, RaiseTtl, Reboot, Remove, Replace, Restore, RestoreOnNewMachines, Revoke,
-    SetJoin, SetKeepDir, SetRejoin, Unmount,
+    Mute, OldDirectory, OldImage, PowerCut, RaiseTtl, Reboot, Remove, Replace, Restore,
+    RestoreOnNewMachines, Revoke, SetJoin, SetKeepDir, SetRejoin, TakeImage, Unmount,
+    UnopenedImage,
 };
 use leasehold_protocol::ids::ClusterId;
 use world::{Rules, Storage, World};
@@ -81,6 +84,7 @@ const WITH_KEEP_DIR: &[Row] = &[
     },
     Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Reboot, Bootstrap] },
     Row { members: 3, spares: 0, depth: 2, faults: &[Mute, PowerCut] },
+    Row { members: 3, spares: 0, depth: 3, faults: &[OldDirectory, Revoke, PowerCut] },
     Row { members: 5, spares: 0, depth: 1, faults: &[PowerCut, Die] },
 ];
 
@@ -92,6 +96,22 @@ const WITHOUT_KEEP_DIR: &[Row] = &[
     Row { members: 3, spares: 0, depth: 3, faults: &[SetKeepDir, Reboot, Die] },
     Row { members: 3, spares: 0, depth: 3, faults: &[Revoke, Restore, PowerCut] },
     Row { members: 3, spares: 0, depth: 2, faults: &[ForgetRecovery, Mute, Reboot, PowerCut] },
+];
+
+/// Only the clock protects the tokens of an old image, so these begin with tokens that follow it.
+const OLD_COPIES: &[Row] = &[
+    Row {
+        members: 3,
+        spares: 0,
+        depth: 3,
+        faults: &[TakeImage, OldImage, UnopenedImage, OldDirectory, PowerCut, Revoke],
+    },
+    Row {
+        members: 1,
+        spares: 0,
+        depth: 4,
+        faults: &[TakeImage, OldImage, UnopenedImage, OldDirectory, PowerCut, Revoke, Restore],
+    },
 ];
 
 /// Returns the number of states with up to `depth` faults, or the shortest way to a violation.
@@ -153,6 +173,27 @@ fn compute_all_orders_with_disks_that_may_return() {
 fn compute_all_orders_after_a_plain_init() {
     search_all(Storage::Plain, WITHOUT_KEEP_DIR);
     search_all(Storage::PlainAhead, WITHOUT_KEEP_DIR);
+}
+
+#[test]
+#[ignore = "compute"]
+fn compute_all_orders_with_old_copies() {
+    search_all(Storage::Plain, OLD_COPIES);
+}
+
+#[test]
+fn the_search_refutes_rules_that_trust_an_old_copy_or_an_installer() {
+    for (rules, faults, finding) in [
+        (Rules::NoRaise, &[TakeImage, OldImage][..], "a lower token"),
+        (Rules::NoRaise, &[UnopenedImage], "a lower token"),
+        (Rules::Unnamed, &[PowerCut], "too short a quarantine"),
+        (Rules::AnyCopy, &[OldDirectory, PowerCut], "too short a quarantine"),
+    ] {
+        let search = |rules| search(World::new(rules, Storage::Plain, 1, 0), faults, 2);
+        let found = search(rules).expect_err(finding);
+        assert!(found.starts_with(finding), "{found}");
+        search(Rules::Production).expect("it is safe");
+    }
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl World {
         match self.rules {
             Rules::PeersDecide => report.heritage.roster = None,
             Rules::Undated => report.heritage.dated_ms = 0,
-            Rules::Production | Rules::AllMustMeet => {}
+            _ => {}
         }
         let was_removed = report.is_member() && !self.is_listed(machine);
         report.lacks_vote = was_removed || machine.standing != Standing::Ordinary;

@@ -46,14 +46,19 @@ impl World {
         self.follow(at, &reason)
     }
 
-    /// Runs `leaseholdd reopen`, whose directory has the last policy. It is for data that cannot come back.
+    /// Runs `leaseholdd reopen`, whose directory has the last policy unless it is old. It is for data that cannot come back.
     pub(crate) fn reopen(&self) -> Option<Step> {
         let index = self.working().filter(|index| self.clusters[*index].is_closed())?;
         Some(self.after("the operator reopens", |world| {
             world.accept_losses();
+            if world.is_directory_old {
+                world.write_off_policy();
+            }
             let cluster = &mut world.clusters[index];
             cluster.quarantine_ms = Quarantine::decode(cluster.quarantine_ms).wait_ms;
-            cluster.policy = cluster.policy.max(world.owed.policy);
+            if !world.is_directory_old {
+                cluster.policy = cluster.policy.max(world.owed.policy);
+            }
             for machine in &mut world.machines {
                 machine.unmounted = None;
                 if machine.runs_in(cluster) {

@@ -54,6 +54,7 @@ impl World {
             header: BackupHeader { cluster, wall_ms: START_MS, shards: 1, key_hash: 1 },
             shards: vec![ShardContents { about, holds: 0, waiters: 0, ttl_ms_max: 0 }],
             policy: None,
+            limits: Vec::new(),
         };
         let wait_ms = quarantine_ms(self.owed.ttl_ms, silent_ms);
         let floor = self.machines[at].settings().token_floor;

@@ -1,10 +1,12 @@
 //! All machines and clusters, the steps that a cluster takes by itself, and what a new cluster owes.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::rc::Rc;
 
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
-use leasehold_server::identity::{Settings, Stage};
+use leasehold_server::identity::{Installation, Settings, Stage, least_counter};
 
+use crate::copies::Image;
 use crate::machine::{Cluster, Machine, Policy, Standing, Voters, id_of, index_of};
 
 /// The start of 2027, in Unix milliseconds.
@@ -17,7 +19,7 @@ pub(crate) struct Step {
     pub(crate) world: World,
 }
 
-/// The rules of 0.6.0 are planted by hiding from the nodes what that release did not know.
+/// The rules of earlier releases are planted by hiding from the nodes what those did not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Rules {
     Production,
@@ -27,6 +29,12 @@ pub(crate) enum Rules {
     AllMustMeet,
     /// The token bound has no date.
     Undated,
+    /// Only a new cluster looks at the clock.
+    NoRaise,
+    /// An installer opens whatever has started on empty disks.
+    Unnamed,
+    /// A copy of the directory counts as the original.
+    AnyCopy,
 }
 
 /// The settings with which all nodes begin.
@@ -63,6 +71,12 @@ pub(crate) struct World {
     /// The number of records that were written for new clusters.
     pub(crate) bootstraps: u8,
     pub(crate) has_lost_keep_dir: bool,
+    /// The disks of all machines before the first cluster was opened, and at a later moment.
+    pub(crate) images: [Option<Rc<Image>>; 2],
+    /// What the operator's directory knows.
+    pub(crate) installation: Installation,
+    /// Whether that directory is a copy from before the first opening, and so lacks every revocation.
+    pub(crate) is_directory_old: bool,
     pub(crate) violation: Option<&'static str>,
 }
 
@@ -90,12 +104,15 @@ impl World {
             backup: Owed::default(),
             bootstraps: 0,
             has_lost_keep_dir: false,
+            images: [None, None],
+            installation: Installation::Unopened,
+            is_directory_old: false,
             violation: None,
         };
         world.settle();
-        assert!(world.clusters[0].is_closed(), "only `end-quarantine` opens a new installation");
-        world.clusters[0].quarantine_ms = 0;
-        world.judge();
+        assert!(world.clusters[0].is_closed(), "only an operator opens a new installation");
+        world.images[0] = Some(world.image());
+        world = world.run_installer().expect("it opens").world;
         world.settle();
         for machine in &mut world.machines {
             machine.settings_mut().token_floor = 0;
@@ -141,15 +158,19 @@ impl World {
             cluster.has_leader &= running.count() > 1;
         }
         let Some(index) = self.working() else { return };
-        self.clusters[index].has_leader = true;
-        let cluster = &self.clusters[index];
+        let cluster = &mut self.clusters[index];
+        let has_resumed = !std::mem::replace(&mut cluster.has_leader, true);
         if cluster.is_closed() {
             return;
         }
         let is_new = Some(cluster.id) != self.owed.by;
+        if (has_resumed || is_new) && self.rules != Rules::NoRaise {
+            cluster.token = cluster.token.max(least_counter(cluster.token, self.now_ms, 0));
+        }
+        let cluster = &self.clusters[index];
         let violations = [
             ("two clusters", self.clusters.iter().filter(|other| self.lives(other)).count() > 1),
-            ("a lower token", is_new && cluster.token < self.owed.token),
+            ("a lower token", cluster.token < self.owed.token),
             ("too short a quarantine", is_new && cluster.quarantine_ms < self.owed.ttl_ms),
             ("an older policy", is_new && cluster.policy < self.owed.policy),
         ];
@@ -171,7 +192,14 @@ impl World {
         let of_machine = |at| [self.act(at, None).ok(), self.store(at), self.come_back(at)];
         let of_cluster = [self.finish_change(), self.finish_rejoin(), self.lose_leader()];
         let all = (0..self.machines.len()).flat_map(of_machine).chain(of_cluster);
-        all.chain([self.advised_bootstrap(), self.reopen()]).flatten().collect()
+        all.chain([
+            self.advised_bootstrap(),
+            self.reopen(),
+            self.run_installer(),
+            self.repeat_claim(),
+        ])
+        .flatten()
+        .collect()
     }
 
     /// Returns one step that the nodes take by themselves.

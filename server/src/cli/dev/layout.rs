@@ -45,6 +45,7 @@ pub(super) struct Layout {
     timings: Timings,
     temporary: bool,
     secure: bool,
+    pub(super) is_exposed: bool,
     /// Kept so that no other cluster takes them.
     _ports: Ports,
 }
@@ -72,8 +73,16 @@ impl Layout {
         let nodes = ports.numbers.chunks_exact(PORTS.into()).enumerate().map(place).collect();
         let (temporary, secure) = (options.dir.is_none(), options.secure);
         let timings = if options.fast_failover { Timings::FAST } else { TIMINGS };
-        let layout =
-            Self { dir, nodes, shards: options.shards, timings, temporary, secure, _ports: ports };
+        let layout = Self {
+            dir,
+            nodes,
+            shards: options.shards,
+            timings,
+            temporary,
+            secure,
+            is_exposed: options.is_exposed,
+            _ports: ports,
+        };
         layout.write()?;
         Ok(layout)
     }
@@ -144,15 +153,20 @@ impl Layout {
         let Place { node, client, peer, admin, .. } = place;
         let path = |name: &str| quoted(&self.dir.join(name));
         let (data, secret) = (path(&format!("node-{node}"))?, path(cert::SECRET)?);
+        let host = if self.is_exposed { "0.0.0.0" } else { "127.0.0.1" };
         let mut config = format!(
             "cluster = \"{CLUSTER}\"\nnode-id = {node}\ndata-dir = {data}\nsecret-file = {secret}\n\
-             peers = [{}]\nshards = {}\nclient-listen = \"127.0.0.1:{client}\"\n\
-             peer-listen = \"127.0.0.1:{peer}\"\nadmin-listen = \"127.0.0.1:{admin}\"\n",
+             peers = [{}]\nshards = {}\nclient-listen = \"{host}:{client}\"\n\
+             peer-listen = \"127.0.0.1:{peer}\"\nadmin-listen = \"{host}:{admin}\"\n",
             peers.join(", "),
             self.shards,
         );
         for (key, ms) in self.timings.settings() {
             let _ = writeln!(config, "{key} = {ms}");
+        }
+        if self.is_exposed {
+            // A port may be mapped, so no address is right for all clients. They keep the one that they were given.
+            let _ = writeln!(config, "insecure = true\nclient-advertise = \"127.0.0.1:{client}\"");
         }
         if self.secure {
             let (ca, cert, key) = (path("ca.pem")?, path("node.pem")?, path("node-key.pem")?);
@@ -188,6 +202,7 @@ mod tests {
             dir: Some(dir.clone()),
             port: 0,
             secure: true,
+            is_exposed: false,
             fast_failover: true,
         };
         let layout = Layout::make(&options).unwrap();
@@ -213,6 +228,7 @@ mod tests {
             dir: None,
             port: 0,
             secure: false,
+            is_exposed: false,
             fast_failover: false,
         })
         .unwrap();

@@ -46,8 +46,15 @@ pub fn run(shards: u32, shutdown: &Shutdown) -> Exit {
         let _ = rustix::process::setsid();
     }
     // A lone node holds no elections, so this only lets programs use their short TTLs.
-    let options =
-        Options { nodes: 1, shards, dir: None, port: 0, secure: false, fast_failover: true };
+    let options = Options {
+        nodes: 1,
+        shards,
+        dir: None,
+        port: 0,
+        secure: false,
+        is_exposed: false,
+        fast_failover: true,
+    };
     super::run_with(&options, shutdown, |layout, cluster| {
         let mut node = Node {
             address: layout.endpoints(),

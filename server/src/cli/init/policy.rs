@@ -173,6 +173,11 @@ pub(super) fn is_carried(dir: &Directory) -> bool {
     dir.join(EDITION).exists()
 }
 
+/// Whether the directory has got its policy from another cluster than this one.
+pub(super) fn is_based_on_another(dir: &Directory, cluster_id: &str) -> bool {
+    dir.read(&dir.join(CLUSTER)).is_ok_and(|cluster| !cluster.contains(cluster_id))
+}
+
 /// Whether the permissions have the form that `init` gives them, and nothing is revoked. Otherwise a
 /// cluster without a policy has got its changes of access as files.
 pub(super) fn is_as_init_wrote(dir: &Directory) -> Result<bool, String> {

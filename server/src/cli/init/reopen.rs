@@ -2,7 +2,10 @@
 //!
 //! Invariant: the cluster is opened only after its nodes refuse all that the directory has revoked.
 
+use std::time::Duration;
+
 use clap::Parser;
+use leasehold_input::duration;
 
 use super::call::{Call, CallError, Policy};
 use super::directory::Directory;
@@ -20,6 +23,12 @@ const COMPARE: [&str; 2] = ["--dry-run", "--allow-revival"];
 #[derive(Debug, Parser)]
 #[command(name = "reopen")]
 pub struct Reopen {
+    /// Longest TTL that any client of the old cluster has used, such as 30s; shortens the wait to that time
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    longest_ttl: Option<Duration>,
+    /// How long the old cluster has answered no client, such as 10m; shortens the wait by that time
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    old_cluster_silent_for: Option<Duration>,
     #[command(flatten)]
     call: Call,
     #[command(flatten)]
@@ -39,7 +48,21 @@ impl Reopen {
         } else {
             self.bring_back(&mut dir, &policy)?
         };
-        open(&dir, &self.call, &report, &[])
+        super::open::forget_note(&mut dir)?;
+        let claims = self.claims();
+        open(&dir, &self.call, &report, &claims.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    /// Returns what the operator states about the old cluster, as options of `leasehold reopen`.
+    fn claims(&self) -> Vec<String> {
+        let all = [
+            ("longest-ttl", self.longest_ttl),
+            ("old-cluster-silent-for", self.old_cluster_silent_for),
+        ];
+        let option = |(name, time): (&str, Option<Duration>)| {
+            Some(format!("--{name}={}ms", time?.as_millis()))
+        };
+        all.into_iter().filter_map(option).collect()
     }
 
     /// Gives the cluster and the directory the newer permissions, and the revocations of both.

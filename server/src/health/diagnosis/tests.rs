@@ -54,7 +54,7 @@ fn what_is_overdue_forbids_a_restart_before_it_is_a_problem() {
     for reports in [silent, syncing, unmet] {
         assert_eq!(summary(&reports, 3), (1, String::new()));
         assert!(!of(&reports, 3).reply.is_confirmed && !may_stop(&reports, 3, 1));
-        assert!(answer_client(&of(&reports, 3)).problems[0].text.contains(" 2 "));
+        assert!(answer_client(&of(&reports, 3), false).problems[0].text.contains(" 2 "));
     }
 }
 

@@ -13,6 +13,7 @@ use super::core_dir::begun;
 use super::{DataDirError, Owner};
 use crate::config::{Config, HERITAGE_FILE};
 use crate::identity::file::{self, FileError, FileKind};
+use crate::identity::limits::LIMITS;
 use crate::identity::policy::POLICY;
 use crate::identity::{KEPT, Promise};
 
@@ -82,7 +83,7 @@ pub(super) fn lock_keep_dir(config: &Config) -> Result<Option<File>, DataDirErro
 pub fn is_own_entry(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with("core-")
-        || [OWNER, BOOT, BIRTH, RESTORE, PID, POLICY, KEPT, HERITAGE_FILE].contains(&&*name)
+        || [OWNER, BOOT, BIRTH, RESTORE, PID, POLICY, LIMITS, KEPT, HERITAGE_FILE].contains(&&*name)
 }
 
 pub(super) fn load_owner(dir: &Path) -> Result<Option<Owner>, DataDirError> {

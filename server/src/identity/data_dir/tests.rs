@@ -152,6 +152,8 @@ fn damage_is_named_and_never_repaired() {
     }
 }
 
+const NO_LIMITS: RestoredLimits = RestoredLimits { from: ClusterId::UNKNOWN, limits: Vec::new() };
+
 fn plan() -> RestorePlan {
     let restored = leasehold_protocol::birth::Restored {
         from: ClusterId([1; 16]),
@@ -167,9 +169,12 @@ fn a_restore_is_kept_in_a_fresh_directory_and_refused_in_any_other() {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("lost+found")).unwrap();
     let config = config(root.path(), ("cluster", "red"));
-    assert_eq!(DataDir::create_restored(&config, &plan(), None).unwrap().restore(), Some(&plan()));
+    assert_eq!(
+        DataDir::create_restored(&config, &plan(), None, &NO_LIMITS).unwrap().restore(),
+        Some(&plan())
+    );
     assert_eq!(DataDir::open(&config).unwrap().restore(), Some(&plan()));
-    let error = DataDir::create_restored(&config, &plan(), None).unwrap_err();
+    let error = DataDir::create_restored(&config, &plan(), None, &NO_LIMITS).unwrap_err();
     assert_eq!(error.exit(), Exit::DataDirForeign);
     assert!(error.to_string().contains("is not empty"), "{error}");
     fs::remove_file(root.path().join(OWNER)).unwrap();
@@ -182,7 +187,8 @@ fn a_restore_that_ends_before_it_has_an_owner_is_no_fresh_directory() {
     // A directory of this name keeps the owner from being written.
     let blocked = root.path().join("owner.new");
     fs::create_dir(&blocked).unwrap();
-    DataDir::create_restored(&config(root.path(), ("cluster", "red")), &plan(), None).unwrap_err();
+    DataDir::create_restored(&config(root.path(), ("cluster", "red")), &plan(), None, &NO_LIMITS)
+        .unwrap_err();
     fs::remove_dir(blocked).unwrap();
     assert_eq!(open(root.path()).unwrap_err().exit(), Exit::DataDirUnusable);
 }
@@ -249,14 +255,14 @@ fn plans_of_earlier_builds_are_still_read() {
 fn an_interrupted_restore_is_no_fresh_directory_and_can_be_made_again() {
     let root = tempfile::tempdir().unwrap();
     let config = config(root.path(), ("cluster", "red"));
-    drop(DataDir::create_restored(&config, &plan(), None).unwrap());
+    drop(DataDir::create_restored(&config, &plan(), None, &NO_LIMITS).unwrap());
     for later in [OWNER, BOOT] {
         fs::remove_file(root.path().join(later)).unwrap();
     }
     fs::write(root.path().join("owner.new"), "half").unwrap();
     assert_eq!(open(root.path()).unwrap_err().exit(), Exit::DataDirUnusable);
     let again = RestorePlan { token_floor: 7, ..plan() };
-    drop(DataDir::create_restored(&config, &again, None).unwrap());
+    drop(DataDir::create_restored(&config, &again, None, &NO_LIMITS).unwrap());
     assert_eq!(open(root.path()).unwrap().restore(), Some(&again));
 }
 

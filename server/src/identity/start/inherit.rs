@@ -1,20 +1,32 @@
 //! The heritage that a node stores before each step.
 
+use std::collections::BTreeMap;
+
 use leasehold_protocol::birth::BirthRecord;
 
 use super::{Decision, Facts};
-use crate::identity::{Heritage, Kept, Report, Settings};
+use crate::identity::{Heritage, Kept, Report, Settings, agreed_wall_ms};
 
 impl Facts<'_> {
     /// Returns what the next cluster would inherit from all nodes that have answered.
     pub(super) fn heritage(&self) -> Heritage {
+        let wall_ms = self.common_wall_ms();
         let of_settings = |settings: Settings| {
-            Heritage::of_settings(settings.ttl_ms_max, settings.token_floor, self.wall_ms)
+            Heritage::of_settings(settings.ttl_ms_max, settings.token_floor, wall_ms)
         };
         let configured: Vec<_> = self.all_settings().map(of_settings).collect();
         let stored = self.answers.values().map(|report| &report.heritage);
         let stored = stored.filter(|heritage| heritage.name == self.me.plan.name);
         self.me.heritage.merge(stored.chain(&configured))
+    }
+
+    /// Returns the time by most of the nodes, so that one wrong clock does not decide the first token. A report is
+    /// dated by its sender, unless that clock is known to be wrong.
+    fn common_wall_ms(&self) -> u64 {
+        let dates = self.answers.iter().map(|(node, report)| (*node, report.heritage.dated_ms));
+        let all = dates.chain([(self.configured_id, self.wall_ms)]);
+        let clocks: BTreeMap<_, _> = all.filter(|(_, wall_ms)| *wall_ms >= self.build_ms).collect();
+        agreed_wall_ms(&clocks, |nodes| 2 * nodes.len() > clocks.len()).unwrap_or(self.wall_ms)
     }
 
     pub(super) fn promise(&self, record: BirthRecord) -> Decision {

@@ -6,9 +6,9 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
 use super::Start;
-use crate::env::Env;
+use crate::env::{Clock as _, Env};
 use crate::error::NodeError;
-use crate::identity::{BirthError, FileError, Heritage, Learnt, PATIENCE, Promise};
+use crate::identity::{BirthError, FileError, Heritage, Learnt, PATIENCE, Promise, build_unix_ms};
 use crate::node::Rt;
 use crate::node::host::{Directory as _, Host};
 
@@ -73,7 +73,11 @@ impl<H: Host> Start<H> {
             learnt.is_current = membership.is_current();
             learnt.quarantine = membership.quarantine();
         }
-        let updated = stored.updated(learnt);
+        let mut updated = stored.updated(learnt);
+        if self.setup().start.has_keep_dir {
+            let token = self.setup().metrics.health().highest_token();
+            updated = updated.covering(token, self.host.clock().wall_ms(), build_unix_ms());
+        }
         if updated != stored || self.needs_storing.get() || self.fault.borrow().is_some() {
             let _shown_as_fault = self.keep(updated).await;
         }

@@ -14,6 +14,9 @@ use crate::node::host::{Directory as _, Host};
 use crate::node::setup::Setup;
 use crate::raft::peers::{Question, Statement};
 
+/// The tokens of a quarter of an hour, by the clock.
+const FLOOR_STEP: u64 = 1_000_000_000;
+
 impl<H: Host> Start<H> {
     pub(super) fn report(&self, wall_ms: u64) -> Report {
         let Setup { me, plan, start, enforcer, metrics, .. } = self.setup();
@@ -65,19 +68,26 @@ impl<H: Host> Start<H> {
             let risk = "has other peers than the members, and could found a second cluster if it lost its data; update peers";
             risks.push(risk.to_owned());
         }
+        if self.setup().keeps_old_rules {
+            let risk = "has rollback-to, so tokens can fall if an older copy of the data is put back; remove it \
+                        once you will not go back, and restart the node";
+            risks.push(risk.to_owned());
+        }
         if let Some(floor) = self.missing_token_floor() {
             risks.push(format!(
-                "has fencing tokens ahead of the clock, which would fall after a loss of all data; set \
-                 token-floor = {floor} on every node, and restart them one at a time"
+                "has fencing tokens ahead of the clock, which would fall after a loss of all data; correct its \
+                 clock, or if that is right, set token-floor = {floor} on every node, and restart them one at a time"
             ));
         }
         risks
     }
 
     fn missing_token_floor(&self) -> Option<u64> {
-        let (base, settings) = (self.heritage.borrow().token_base, self.setup().start);
-        let is_ahead = is_ahead(base, self.host.clock().wall_ms(), settings.token_floor);
-        (is_ahead && !settings.has_keep_dir && !self.setup().is_disposable).then_some(base)
+        let Setup { start, metrics, is_disposable, .. } = self.setup();
+        let token = metrics.health().highest_token().max(self.heritage.borrow().token_base);
+        let is_ahead = is_ahead(token, self.host.clock().wall_ms(), start.token_floor);
+        // Rounded, so that the advice does not change with every grant.
+        (is_ahead && !is_disposable).then(|| token.next_multiple_of(FLOOR_STEP))
     }
 
     fn has_stale_peers(&self) -> bool {

@@ -63,8 +63,8 @@ use crate::raft::types::Membership;
 pub enum PeerError {
     /// The peer lacks a capability of the last release.
     #[error(
-        "the node runs a release before 0.10.0, or has rollback-to below 0.7.0; bring the cluster to 0.10.0 \
-         without that setting first, or stop all nodes and upgrade them together"
+        "the node runs a release before 0.10.0; bring the cluster to 0.11.0 first, or stop all nodes and upgrade \
+         them together"
     )]
     TooOld,
     /// No address is known for the node.
@@ -268,6 +268,11 @@ impl<E: Env> Peers<E> {
     /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.identity.borrow().node
+    }
+
+    /// Returns the cluster to which this node belongs.
+    pub fn cluster(&self) -> ClusterId {
+        self.identity.borrow().cluster
     }
 
     /// Applies `seal` with this node's secret; 0 without one.

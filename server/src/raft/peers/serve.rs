@@ -19,7 +19,7 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 use rand::Rng;
 
-use super::capabilities::{answer_envelope, is_for_shard};
+use super::capabilities::is_for_shard;
 use super::handshake::{self, Wire};
 use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
@@ -272,7 +272,7 @@ impl<E: Env> Peers<E> {
             peer::REPLY => return outbox.answered(id),
             // Answered also without a cluster, or a new node would count as too old.
             peer::ENVELOPE if !is_for_shard(frame.body) => {
-                return reply(outbox, id, answer_envelope(frame.body, self.capabilities.get()));
+                return reply(outbox, id, self.answer_envelope(frame.body));
             }
             _ => {}
         }

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use leasehold_core::snapshot::Decoder;
 use leasehold_protocol::birth::Restored;
 use leasehold_protocol::ids::ClusterId;
+use leasehold_protocol::quarantine::{Closure, Quarantine};
 use leasehold_protocol::reply::BackupReply;
 use leasehold_protocol::request::BackupRequest;
 
@@ -18,7 +19,7 @@ fn restored() -> Beginning {
 }
 
 /// A restored cluster that grants no key for this long.
-fn restored_for(quarantine_ms: u32) -> Beginning {
+pub(super) fn restored_for(quarantine_ms: u32) -> Beginning {
     let from = ClusterId([8; 16]);
     let (lease_base, revision_base) = (70, 900);
     let restored = Restored { from, lease_base, revision_base, quarantine_ms };
@@ -74,6 +75,31 @@ fn nothing_is_granted_before_the_old_leases_are_over() {
             assert_eq!(service.state(*node).quarantine_ms(), 0, "node {node}");
         }
     });
+}
+
+#[test]
+fn only_the_name_of_a_cluster_that_is_closed_on_empty_disks_ends_its_quarantine() {
+    let named = |cluster| Command::OpenInstallation { cluster };
+    for (case, closure, command, is_opened) in [
+        ("by its id", Some(Closure::Empty), named(CLUSTER), true),
+        ("by another id", Some(Closure::Empty), named(ClusterId([8; 16])), false),
+        ("by a client of the last release", Some(Closure::Empty), Command::EndQuarantine, false),
+        ("after a restore", Some(Closure::Successor), named(CLUSTER), false),
+        ("after reopen", None, named(CLUSTER), false),
+    ] {
+        run(66, async move {
+            let quarantine_ms = Quarantine { closure, wait_ms: WAIT_MS }.encode();
+            let service = Service::start_with(1, |_| {}, restored_for(quarantine_ms)).await;
+            let replies = service.command(1, command);
+            replies.reply("an answer", |_| true).await;
+            assert_eq!(
+                replies.error(),
+                (!is_opened).then_some(ErrorCode::INTERNAL_COMMAND),
+                "{case}"
+            );
+            assert_eq!(service.state(1).quarantine_ms() == 0, is_opened, "{case}");
+        });
+    }
 }
 
 /// The remaining time is recorded every ten seconds.

@@ -45,7 +45,7 @@ fn a_valid_file_opens_nothing_but_an_operator_does() {
     let waiter = Running::start(site.command("clients/app", "--json lock app/b -- true"));
     waiter.wait_for(r#""event":"quarantine""#);
     for (case, ended) in [("while the cluster waits", true), ("afterwards", false)] {
-        let output = site.client("clients/ops", "--json end-quarantine --yes");
+        let output = site.client("clients/ops", &site.opening());
         assert!(output.stdout.contains(&format!("\"ended\":{ended}")), "{output:?}");
         listing.add_output(&format!("end-quarantine, {case}"), &output);
         site.assert_admitted("clients", &["app"]);
@@ -77,8 +77,10 @@ fn unpack_node(release: &str, state: &str) -> Site {
 fn end_stored_quarantine(release: &str) {
     let site = unpack_node(release, "waiting");
     let _node = start_waiting(&site, "quarantined");
-    let output = site.client("clients/ops", "end-quarantine --yes");
-    assert_eq!(output.code, 0, "{output:?}");
+    // Before 0.11.0, the wait began by itself.
+    let line = if is_closed(&site) { site.opening() } else { "reopen --longest-ttl 1s".to_owned() };
+    operate(&site, &line);
+    until("it grants", || site.client("clients/app", "lock app/a --try -- true").code == 0);
     site.assert_admitted("clients", &["app"]);
 }
 

@@ -549,7 +549,6 @@ async fn load_543<'a>(a0: &'a leasehold::admin::Admin) -> Result<leasehold::admi
 fn sessions_544<'a>(a0: &'a leasehold::admin::Admin) -> leasehold::admin::ListSessions { leasehold::admin::Admin::sessions(a0) }
 fn force_release_545<'a>(a0: &'a leasehold::admin::Admin, a1: impl Into<Vec<u8>>, a2: leasehold::ids::Token, a3: impl Into<Vec<u8>>) -> leasehold::admin::ForceRelease { leasehold::admin::Admin::force_release(a0, a1, a2, a3) }
 async fn set_limit_546<'a>(a0: &'a leasehold::admin::Admin, a1: impl Into<Vec<u8>> + Send, a2: u32) -> Result<(), leasehold::error::Error> { send(leasehold::admin::Admin::set_limit(a0, a1, a2)).await }
-async fn end_quarantine_547<'a>(a0: &'a leasehold::admin::Admin) -> Result<bool, leasehold::error::Error> { send(leasehold::admin::Admin::end_quarantine(a0)).await }
 async fn reopen_548<'a>(a0: &'a leasehold::admin::Admin) -> Result<bool, leasehold::error::Error> { send(leasehold::admin::Admin::reopen(a0)).await }
 async fn transfer_leader_549<'a>(a0: &'a leasehold::admin::Admin, a1: leasehold::ids::ShardId, a2: Option<leasehold::ids::NodeId>) -> Result<(), leasehold::error::Error> { send(leasehold::admin::Admin::transfer_leader(a0, a1, a2)).await }
 fn implements_550() { fn is<T: Send>() {} is::<leasehold::admin::Admin>() }
