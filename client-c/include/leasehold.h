@@ -275,7 +275,7 @@ typedef struct {
     uint32_t release_requests; /* 1: reports LEASEHOLD_EVENT_RELEASE_REQUESTED */
     int64_t own_ttl_ms;    /* gives the lock a lease of its own, 1,000 to 600,000, which outlives the
                             * session and is renewed only by leasehold_renew */
-    int64_t min_hold_ms;   /* keeps the key taken for this long after the grant, 1,000 to 600,000,
+    int64_t min_hold_ms;   /* keeps the key taken for this long after the grant, 1,000 ms to a day,
                             * even if it is released earlier or the program dies: for jobs that must
                             * run once. It is the lock's TTL too */
     int64_t progress_timeout_ms; /* the lock is renewed only if leasehold_progress was called within

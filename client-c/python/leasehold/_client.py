@@ -151,7 +151,7 @@ class Client(_library.HasHandle):
         value: shown to those who look at the key, at most 4,096 bytes
         lock_delay: if the lock is lost, nobody gets it for this many seconds, at most 60: for
             resources that cannot check tokens
-        min_hold: keeps the key taken for this many seconds after the grant, 1 to 600, even if the
+        min_hold: keeps the key taken for this many seconds after the grant, 1 to 86,400, even if the
             block ends sooner or the process dies: for jobs that must run once. It is the lock's TTL.
         progress_timeout: renews the lock only while `Lock.progress` is called at least this often, in
             seconds from 0.1 on. So a holder that is stuck loses it within this time plus the `ttl`.

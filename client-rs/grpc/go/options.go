@@ -60,13 +60,13 @@ func Candidate(value []byte) LockOption {
 	}}
 }
 
-// MinHold keeps the key taken for at least d after the grant, 1 s to 10 min, even if the lock is
+// MinHold keeps the key taken for at least d after the grant, 1 s to 24 h, even if the lock is
 // released earlier or this process dies. So a short job that several machines start at about the
 // same time runs once. The lock has d as its TTL.
 func MinHold(d time.Duration) LockOption {
 	return LockOption{func(w *want) error {
-		if d < time.Second || d > 10*time.Minute {
-			return newError(nil, "ttl_out_of_range", "a minimum hold must be 1s to 10m, not %v", d)
+		if d < time.Second || d > 24*time.Hour {
+			return newError(nil, "ttl_out_of_range", "a minimum hold must be 1s to 24h, not %v", d)
 		}
 		w.ttl, w.hasMinHold = d, true
 		return nil

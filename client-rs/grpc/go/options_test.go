@@ -39,7 +39,7 @@ func TestWrongOptionsAreRefused(t *testing.T) {
 	Fails(t, lock(WithProgressTimeout(99*time.Millisecond)), "invalid_config", "99ms")
 	Fails(t, lock(WithProgressTimeout(0)), "invalid_config", "100ms")
 	Fails(t, lock(MinHold(time.Second-1)), "ttl_out_of_range", "minimum hold")
-	Fails(t, lock(MinHold(10*time.Minute+1)), "ttl_out_of_range", "minimum hold")
+	Fails(t, lock(MinHold(24*time.Hour+1)), "ttl_out_of_range", "minimum hold")
 	Fails(t, lock(LockDelay(-1)), "delay_out_of_range", "-1ns")
 	Fails(t, lock(LockDelay(time.Minute+1)), "delay_out_of_range", "1m")
 	Fails(t, lock(Candidate(nil), Shared()), "bad_combination", "Shared")

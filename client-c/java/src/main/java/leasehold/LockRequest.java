@@ -120,7 +120,7 @@ public final class LockRequest {
     /**
      * {@return a request with a minimum hold, for jobs that must run only once}
      * @param duration how long the key stays taken after the grant, even if the lock is closed or
-     *     the process dies, from 1 second to 10 minutes; it is also the lock's TTL
+     *     the process dies, from 1 second to 24 hours; it is also the lock's TTL
      */
     public LockRequest minHold(Duration duration) {
         return with(it -> it.minHoldMillis = Arguments.millis("duration", duration));

@@ -31,7 +31,8 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
     private static final Logger LOG = LoggerFactory.getLogger(LeaseholdLockProvider.class);
     private static final String AT_LEAST_SUFFIX = "#at-least";
     private static final Duration MIN_HOLD_MIN = Duration.ofSeconds(1);
-    private static final Duration MIN_HOLD_MAX = Duration.ofMinutes(10);
+    /** A cluster refuses a minimum hold up to this length only if it is below its shortest TTL. */
+    private static final Duration TTL_MAX = Duration.ofMinutes(10);
 
     private final String prefix;
     private final PendingClient client;
@@ -61,6 +62,7 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
      *
      * @throws LockException if the cluster is unavailable or refuses the request, if the thread is
      *     interrupted, or if the provider is closed
+     * @throws IllegalArgumentException if the cluster cannot keep {@code lockAtLeastFor}
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
@@ -114,9 +116,12 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
         return Optional.of(JobLock.begin(jobs, hold, configuration.getLockAtMostFor(), keptHere));
     }
 
-    /** Returns the time that the cluster keeps, or nothing if an earlier run's is not over. */
+    /**
+     * Returns the time that the cluster keeps, or nothing if an earlier run's is not over. That is
+     * all of {@code wanted}, or none if it is shorter than any TTL: no restart is so quick.
+     */
     private Optional<Duration> takeMinHold(String key, Duration wanted) throws InterruptedException {
-        Duration minHold = minHold(wanted);
+        Duration minHold = wanted.compareTo(MIN_HOLD_MIN) < 0 ? Duration.ZERO : wanted;
         try {
             Optional<Lock> hold = client.request(key).minHold(minHold).tryAcquire();
             hold.ifPresent(Lock::close);
@@ -124,20 +129,11 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
         } catch (IllegalArgumentException e) {
             boolean isOutOfRange = e.getCause() instanceof LeaseholdException cause
                     && cause.code() == ErrorCode.TTL_OUT_OF_RANGE;
-            if (!isOutOfRange || minHold.isZero()) {
+            boolean isTooShort = isOutOfRange && minHold.isPositive() && minHold.compareTo(TTL_MAX) <= 0;
+            if (!isTooShort) {
                 throw e;
             }
-            // A tuned cluster allows fewer TTLs, and clients do not know which. Halving ends at
-            // one that it allows, or at none.
-            return takeMinHold(key, minHold.dividedBy(2));
+            return takeMinHold(key, Duration.ZERO);
         }
-    }
-
-    /** Returns the part of {@code lockAtLeastFor} that a cluster with default settings can keep. */
-    private static Duration minHold(Duration atLeast) {
-        if (atLeast.compareTo(MIN_HOLD_MIN) < 0) {
-            return Duration.ZERO;
-        }
-        return atLeast.compareTo(MIN_HOLD_MAX) > 0 ? MIN_HOLD_MAX : atLeast;
     }
 }

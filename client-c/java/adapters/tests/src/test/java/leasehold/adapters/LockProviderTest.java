@@ -95,13 +95,20 @@ class LockProviderTest extends Fixture {
     }
 
     @Test
-    void tenMinutesOfALongerLockAtLeastForOutliveTheProvider() throws Exception {
-        Duration usual = Duration.ofMinutes(14);
-        provider.lock(job("a", usual, usual)).orElseThrow().unlock();
-        assertTrue(isTaken("a"));
+    void aLockAtLeastForOfADayOutlivesTheProvider() throws Exception {
+        Duration day = Duration.ofDays(1);
+        provider.lock(job("a", day, day)).orElseThrow().unlock();
+        assertFalse(isTaken("a"), "the instance keeps nothing");
         provider.close();
-        eventually(() -> !isTaken("a"));
         assertFalse(runs(rival, "a"));
+    }
+
+    @Test
+    void aLockAtLeastForThatTheClusterCannotKeepIsRefused() throws Exception {
+        Duration week = Duration.ofDays(7);
+        var refusal = assertThrows(IllegalArgumentException.class, () -> provider.lock(job("a", week, week)));
+        assertTrue(refusal.getMessage().contains("24 hours"), refusal.getMessage());
+        eventually(() -> runs(rival, "a"));
     }
 
     @Test
