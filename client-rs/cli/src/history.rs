@@ -27,10 +27,10 @@ pub(super) struct Args {
     /// Show all keys that begin with KEY
     #[arg(long)]
     pub(super) prefix: bool,
-    /// Leave out holds that ended before this time, such as `10m` or `2026-01-31T10:15:00Z`
+    /// Leave out holds that ended before this time, such as `10m`, `2026-01-31` (in UTC) or `2026-01-31T10:15:00Z`
     #[arg(long, value_name = "TIME", value_parser = ago)]
     pub(super) since: Option<Duration>,
-    /// Leave out holds that were granted after this time
+    /// Leave out holds that were granted after this time, or after this day
     #[arg(long, value_name = "TIME", value_parser = moment_ms)]
     pub(super) until: Option<u64>,
     /// Show only holds that expired, were abandoned, or were forced to end

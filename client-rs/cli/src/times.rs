@@ -1,8 +1,10 @@
 //! Times as people read them.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::format::ParseErrorKind;
 use chrono::{DateTime, Utc};
 
 /// The wall clock in Unix milliseconds; fails if it is before 1970.
@@ -18,26 +20,48 @@ pub(super) fn lasted(since_ms: u64) -> String {
     brief(Duration::from_millis(now_ms.saturating_sub(since_ms)))
 }
 
-/// Parses a moment in the past, as in `10m` or `2026-01-31T10:15:00Z`. Returns how long ago it was.
+/// Parses the start of a period, as in `10m`, `2026-01-31` or `2026-01-31T10:15:00Z`. Returns how long ago
+/// it was.
 pub(super) fn ago(text: &str) -> Result<Duration, String> {
-    if !text.contains(':') {
+    if !is_on_calendar(text) {
         return leasehold_input::duration::parse(text);
     }
     let now_ms = wall_ms().map_err(|error| error.to_string())?;
-    let ago_ms = now_ms.checked_sub(moment_ms(text)?);
-    ago_ms.map(Duration::from_millis).ok_or_else(|| "this time is in the future".to_owned())
+    let ago_ms = now_ms.checked_sub(*span_ms(text)?.start());
+    let in_future = || format!("this time is in the future; it is {} now", utc(now_ms));
+    ago_ms.map(Duration::from_millis).ok_or_else(in_future)
 }
 
-/// Parses what `ago` does, and moments in the future. Returns Unix milliseconds.
+/// Parses the end of a period, which may be in the future. A date includes its whole day. Returns Unix
+/// milliseconds.
 pub(super) fn moment_ms(text: &str) -> Result<u64, String> {
-    if !text.contains(':') {
-        let ago_ms = ago(text)?.as_millis().try_into().unwrap_or(u64::MAX);
-        return Ok(wall_ms().map_err(|error| error.to_string())?.saturating_sub(ago_ms));
+    if is_on_calendar(text) {
+        return Ok(*span_ms(text)?.end());
     }
+    let ago_ms = ago(text)?.as_millis().try_into().unwrap_or(u64::MAX);
+    Ok(wall_ms().map_err(|error| error.to_string())?.saturating_sub(ago_ms))
+}
+
+/// Whether it is meant as a date or a time of day, in any notation, and not as a duration.
+fn is_on_calendar(text: &str) -> bool {
+    let is_dotted_date = text.split('.').filter(|part| part.parse::<u16>().is_ok()).count() == 3;
+    text.trim_start_matches('-').contains([':', '-', '/']) || is_dotted_date
+}
+
+/// Returns the Unix milliseconds that a day in UTC covers, or the one of a moment.
+fn span_ms(text: &str) -> Result<RangeInclusive<u64>, String> {
+    const DAY_MS: u64 = 86_400_000;
+    let is_day = !text.contains(':');
     // What `utc` prints is accepted too.
-    let moment = DateTime::parse_from_rfc3339(&text.replace(" UTC", "Z"))
-        .map_err(|_| "write a time as in 10m or 2026-01-31T10:15:00Z")?;
-    Ok(moment.timestamp_millis().max(0) as u64)
+    let full = if is_day { format!("{text}T00:00:00Z") } else { text.replace(" UTC", "Z") };
+    let start = DateTime::parse_from_rfc3339(&full).map_err(|error| match error.kind() {
+        ParseErrorKind::OutOfRange => {
+            "there is no such date or time; the order is year, month, day"
+        }
+        _ => "write a time as in 10m, 2026-01-31 or 2026-01-31T10:15:00Z",
+    })?;
+    let start_ms = start.timestamp_millis().max(0) as u64;
+    Ok(start_ms..=if is_day { start_ms + DAY_MS - 1 } else { start_ms })
 }
 
 /// A duration in its two largest units, as in `3m 12s`.
@@ -73,6 +97,23 @@ mod tests {
         assert_eq!(utc(951_782_400_000), "2000-02-29 00:00:00 UTC");
         assert_eq!(utc(1_709_251_200_000), "2024-03-01 00:00:00 UTC");
         assert_eq!(utc(4_102_444_800_999), "2100-01-01 00:00:00 UTC");
+    }
+
+    #[test]
+    fn a_date_is_a_whole_day_in_utc_and_a_wrong_one_is_named() {
+        assert_eq!(span_ms("2000-02-29"), Ok(951_782_400_000..=951_868_799_999));
+        assert_eq!(moment_ms("2000-02-29"), Ok(951_868_799_999));
+        assert_eq!(moment_ms("2000-02-29 00:00:00 UTC"), Ok(951_782_400_000));
+        assert_eq!(ago("1.5s"), Ok(Duration::from_millis(1500)));
+        for (text, why) in [
+            ("2001-02-29", "no such date"),
+            ("01/02/2001", "2026-01-31 or"),
+            ("1.2.2001", "2026-01-31 or"),
+            ("01-02-03", "2026-01-31 or"),
+            ("9999-01-01", "in the future"),
+        ] {
+            assert!(ago(text).unwrap_err().contains(why), "{text}");
+        }
     }
 
     #[test]
