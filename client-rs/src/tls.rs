@@ -125,7 +125,7 @@ fn ca_of(files: &TlsFiles) -> Result<&Path, &'static str> {
 fn read(files: &TlsFiles) -> Result<Certificates, String> {
     let about = |path: &Path, why| format!("{}: {why}", path.display());
     let ca = ca_of(files)?;
-    let roots = pem::certificates(ca).map_err(|why| about(ca, why))?;
+    let roots = pem::client_cas(ca).map_err(|why| about(ca, why))?;
     let own = match &files.certificate {
         Some((own, _)) => pem::own_certificates(own).map_err(|why| about(own, why))?,
         None => Vec::new(),
@@ -153,16 +153,18 @@ fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
 
 fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfig>, String> {
     let (ca, mut roots) = (ca_of(files)?, RootCertStore::empty());
-    for certificate in &certificates.roots {
+    for (number, certificate) in (1..).zip(&certificates.roots) {
         let added = roots.add(certificate.clone());
-        added.map_err(|error| format!("{}: it cannot be used: {error}", ca.display()))?;
+        added.map_err(|error| {
+            format!("{}: certificate {number} cannot be used: {error}", ca.display())
+        })?;
     }
     let provider = provider()?;
     // With aws-lc-rs, the first random bytes of a process can take 0.1 s. In a handshake, that would
     // stop the renewals of the thread's other clients.
     without_fork(|| provider.secure_random.fill(&mut [0]))
         .map_err(|_| "the system provides no random numbers for TLS")?;
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots);
@@ -172,6 +174,13 @@ fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfi
             let wrong = |what: &str| format!("{}: {what}", key.display());
             let parsed = pem::private_key(key).map_err(|why| wrong(&why))?;
             let chain = certificates.own.clone();
+            let misplaced = without_fork(|| {
+                let signer = provider.key_provider.load_private_key(parsed.clone_key()).ok()?;
+                pem::misplaced(&chain, &signer.public_key()?)
+            });
+            if let Some(why) = misplaced {
+                return Err(format!("{}: {why}", certificate.display()));
+            }
             without_fork(|| builder.with_client_auth_cert(chain, parsed)).map_err(|error| {
                 match error {
                     TlsError::InconsistentKeys(_) => {
@@ -207,9 +216,15 @@ pub(crate) fn explain(error: &io::Error) -> Failure {
                 CertificateError::BadSignature => {
                     format!("the node's certificate is not signed by the client's CA; {SAME_NAME}")
                 }
-                CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                    "the node's certificate has expired".to_owned()
-                }
+                CertificateError::ExpiredContext { not_after, .. } => format!(
+                    "the node's certificate has expired, or one between it and the CA: it ended at {}",
+                    pem::date(*not_after)
+                ),
+                CertificateError::NotValidYetContext { not_before, .. } => format!(
+                    "the node's certificate is not valid before {}, or one between it and the CA; \
+                     compare this clock with its issuer's",
+                    pem::date(*not_before)
+                ),
                 CertificateError::NotValidForName
                 | CertificateError::NotValidForNameContext { .. } => {
                     "the certificate is not that of a node of the expected cluster".to_owned()
@@ -225,14 +240,19 @@ pub(crate) fn explain(error: &io::Error) -> Failure {
             ErrorCode::CERTIFICATE_REFUSED,
             match alert {
                 AlertDescription::UnknownCA => format!("{refused}: the node does not know its CA"),
-                AlertDescription::CertificateExpired => format!("{refused}: it has expired"),
+                AlertDescription::CertificateExpired => format!(
+                    "{refused}: it has expired or is not valid yet, or one between it and the CA; \
+                     `leaseholdd cert show FILE` has their dates"
+                ),
                 AlertDescription::DecryptError => {
                     format!(
                         "{refused}: it cannot verify the signature; {SAME_NAME}; if not: {SUPPORTED_KEYS}"
                     )
                 }
                 AlertDescription::UnsupportedCertificate => {
-                    format!("{refused}: its extended key usage does not allow clients")
+                    format!(
+                        "{refused}: its extended key usage does not allow clients, or that of a CA in its file"
+                    )
                 }
                 AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
                     refused.to_owned()

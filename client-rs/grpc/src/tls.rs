@@ -77,6 +77,10 @@ fn load(cert: &Path, key: &Path) -> Result<TlsAcceptor, String> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     // The first random bytes of a process can take 0.1 s, which no handshake should wait for.
     provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
+    let signer = provider.key_provider.load_private_key(private.clone_key()).ok();
+    if let Some(why) = signer.and_then(|signer| pem::misplaced(&chain, &signer.public_key()?)) {
+        return Err(about(cert, &why));
+    }
     let own = CertifiedKey::from_der(chain, private, &provider).map_err(|error| match error {
         Error::InconsistentKeys(_) => {
             about(key, &format_args!("it is not the key of {}", cert.display()))

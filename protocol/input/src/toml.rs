@@ -34,6 +34,12 @@ pub fn read(path: &Path) -> Result<String, String> {
     Ok(text)
 }
 
+/// Returns each comment with its offset. A comment begins with its `#`.
+pub fn comments(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let tokens = Source::new(text).lex().filter(|token| token.kind() == TokenKind::Comment);
+    tokens.map(|token| (token.span().start(), &text[token.span().start()..token.span().end()]))
+}
+
 /// Describes a syntax error at `offset` without quoting the line, which may hold a secret. Names a
 /// character there that looks like another or like none, as word processors and web pages leave them.
 pub fn explain(text: &str, offset: usize, message: &str) -> String {

@@ -74,7 +74,7 @@ fn a_certificate_is_never_dropped_in_silence_unless_it_is_commented_out() {
     for second in [
         format!("#{TWO}"),
         TWO[1..].to_owned(),
-        TWO.replace("CERT", "TRUSTED CERT"),
+        TWO.replace("CERT", "X509 CERT"),
         format!("  {}", TWO.replace('\n', "\n  ")),
         format!("{TWO:?}"),
     ] {
@@ -93,6 +93,59 @@ fn a_certificate_is_never_dropped_in_silence_unless_it_is_commented_out() {
     }
     let unmarked = utf16(TWO, u16::to_le_bytes);
     assert!(certificates([ONE.as_bytes(), &unmarked].concat()).unwrap_err().contains("UTF-8"));
+}
+
+#[test]
+fn a_trusted_certificate_counts_unless_its_settings_limit_it() {
+    // Each is the same sequence of one byte, with what OpenSSL appends.
+    for (settings, base64, is_accepted) in [
+        ("none", "MAF4", true),
+        ("an alias", "MAF4MAMMAWE=", true),
+        ("trusted for anything", "MAF4MAgwBgYEVR0lAA==", true),
+        ("trusted for servers and clients", "MAF4MBYwFAYIKwYBBQUHAwEGCCsGAQUFBwMC", true),
+        ("trusted for servers", "MAF4MAwwCgYIKwYBBQUHAwE=", false),
+        ("rejected for servers", "MAF4MAygCgYIKwYBBQUHAwE=", false),
+        ("rejected for mail", "MAF4MAygCgYIKwYBBQUHAwQ=", true),
+        ("cut off", "MAF4MAwwCgYI", false),
+    ] {
+        let second = TWO.replace("CERT", "TRUSTED CERT").replace("dHdv", base64);
+        let suits_clients = is_accepted || settings == "trusted for servers";
+        assert_eq!(read(&second, pem::client_cas).is_ok(), suits_clients, "{settings}");
+        match certificates(format!("{ONE}{second}")) {
+            Ok(found) => assert!(is_accepted && found == "oneone 0\u{1}x", "{settings}: {found}"),
+            Err(why) => {
+                assert!(!is_accepted && why.starts_with("certificate 2 is a TRUSTED"), "{settings}")
+            }
+        }
+    }
+}
+
+#[test]
+fn a_revocation_list_is_read_or_refused_but_never_skipped() {
+    let bare = format!("MIIB{}", "A".repeat(60));
+    let list = format!("-----BEGIN X509 CRL-----\n{bare}\n-----END X509 CRL-----\n");
+    let count = |bytes: &[u8]| read(bytes, pem::revocation_lists).map(|lists| lists.len());
+    let described = format!("Issuer: CN = MI6\n\tSerial Number: {}\n", "0A".repeat(20));
+    for form in saved(&format!("{described}{list}{ONE}# {bare}\n{list}")) {
+        assert_eq!(count(&form), Ok(2), "{form:?}");
+    }
+    assert_eq!(count(bare.as_bytes()), Ok(1));
+    for further in [
+        bare.clone().into_bytes(),
+        format!("  {bare}").into(),
+        format!(r#"{{"result":"{bare}"}}"#).into(),
+        bare.replace("MIIB", "LS0t").into(),
+        list.replace("X509 CRL", "CRL").into(),
+        list.replace("X509 CRL", "PKCS7").into(),
+        list.to_lowercase().replace(&bare.to_lowercase(), &bare).into(),
+        b"\x30\x81\x03\x02\x01\x01".to_vec(),
+    ] {
+        let why = count(&[list.as_bytes(), &further].concat()).unwrap_err();
+        assert!(why.contains("may begin a further revocation list"), "{why}");
+        count(&[ONE.as_bytes(), &further, b"\n", list.as_bytes()].concat()).unwrap_err();
+    }
+    count(format!("{bare}\n{list}").as_bytes()).unwrap_err();
+    count(format!("MIIBAA==\n{bare}").as_bytes()).unwrap_err();
 }
 
 #[test]

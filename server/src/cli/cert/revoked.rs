@@ -41,6 +41,9 @@ impl Revoked {
         if text.trim().is_empty() {
             return Err(damaged());
         }
+        // The caller overwrites the file, so a list that is skipped here would be lost.
+        leasehold_input::pem::revocation_lists(&path)
+            .map_err(|why| format!("{} ({why})", damaged()))?;
         let (ca, trusted) = (self.ca.parsed(), Certificate::read_all(&dir.join("ca.pem"))?);
         for block in text.trim().split_inclusive("-----END X509 CRL-----") {
             let der = CertificateRevocationListDer::from_pem_slice(block.as_bytes());
@@ -64,7 +67,11 @@ impl Revoked {
     }
 
     pub(in crate::cli) fn contains(&self, certificate: &Certificate) -> bool {
-        self.serials.contains_key(&certificate.parsed().serial.to_bytes_be())
+        self.has_serial(&certificate.parsed().serial.to_bytes_be())
+    }
+
+    pub(in crate::cli) fn has_serial(&self, serial: &[u8]) -> bool {
+        self.serials.contains_key(serial)
     }
 
     pub(in crate::cli) fn add(&mut self, certificate: &Certificate) {
