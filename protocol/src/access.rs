@@ -17,6 +17,9 @@ use crate::packed::{Each, Packed, Second};
 /// Begins a line of `Applied::changes` that names something which stays as it is.
 pub const UNCHANGED: &str = "= ";
 
+/// Ends the permissions of a policy that a directory of `leaseholdd init` has applied. To nodes it is a comment.
+pub const DIRECTORY_MARK: &str = "\n# This policy is kept in a directory of `leaseholdd init`.\n";
+
 /// A request about who may use the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AccessRequest {

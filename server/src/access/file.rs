@@ -8,12 +8,14 @@ use std::sync::{Arc, OnceLock};
 
 use leasehold_input::show;
 use leasehold_input::text::line_at;
+use leasehold_protocol::access::DIRECTORY_MARK;
 use leasehold_protocol::limits::LABEL_LEN_MAX;
 use sha2::{Digest, Sha256};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml::value::{Datetime, Offset};
 
+use super::comment::Comment;
 use super::grants::{Identity, Pattern, Quota, Right};
 use super::identify::{Credential, SPIFFE};
 use super::quota::Allowance;
@@ -127,6 +129,19 @@ impl Permissions {
         Self { identities, tokens, revoked, digest: self.digest }
     }
 
+    /// Returns a credential that these permissions revoke, and that `next` would accept.
+    pub(super) fn revived_by(&self, next: &Self) -> Option<String> {
+        let is_lowered = |(name, time): &(&String, &i64)| {
+            let is_in_use = next.named(name).is_some() || name.starts_with(NODE_PREFIX);
+            is_in_use && next.revoked.since.get(*name) < Some(*time)
+        };
+        if let Some((name, _)) = self.revoked.since.iter().find(is_lowered) {
+            return Some(format!("the revoked certificates of {name}"));
+        }
+        let (_, owner) = next.tokens().find(|(hash, _)| self.revoked.tokens.contains(hash))?;
+        Some(format!("a withdrawn access token of {}", owner.name))
+    }
+
     /// Returns the hashes of all access tokens, each with its identity.
     pub fn tokens(&self) -> impl Iterator<Item = ([u8; 32], &Identity)> {
         self.tokens.iter().map(|(hash, identity)| (*hash, &**identity))
@@ -151,8 +166,29 @@ impl Permissions {
 
 /// Parses the text of a permissions file; the error lists all problems.
 pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
-    let mut reader = Reader { text, problems: Vec::new(), revoked: Revoked::default() };
+    let mut reader = Reader::new(text);
+    for at in reader.revoking_lines() {
+        reader.problem(
+            at,
+            format!(
+                "it looks like a revocation; write {SINCE_LINE}NAME 2026-01-31T12:00:00Z, or \
+                 {WITHDRAWN_LINE}and 64 hexadecimal digits, or delete it"
+            ),
+        );
+    }
+    parse_sections(reader)
+}
+
+/// Parses the permissions of a policy that the cluster has accepted. An earlier release may have taken
+/// an unreadable revocation for a comment, and a node that refused the policy would serve nobody.
+pub fn parse_accepted(text: &str) -> Result<Permissions, Vec<String>> {
+    let mut reader = Reader::new(text);
     reader.revoking_lines();
+    parse_sections(reader)
+}
+
+fn parse_sections(mut reader: Reader<'_>) -> Result<Permissions, Vec<String>> {
+    let text = reader.text;
     let table = match DeTable::parse(text) {
         Ok(table) => table.into_inner(),
         Err(error) => {
@@ -162,7 +198,8 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
             return Err(reader.report());
         }
     };
-    let digest = Sha256::digest(text);
+    // A policy with the mark still equals the directory's files.
+    let digest = Sha256::digest(text.replace(DIRECTORY_MARK, ""));
     let (digest, _) = digest.split_first_chunk().expect("it has 32 bytes");
     let mut permissions =
         Permissions { digest: u64::from_be_bytes(*digest), ..Permissions::default() };
@@ -202,26 +239,23 @@ struct Reader<'a> {
     revoked: Revoked,
 }
 
-impl Reader<'_> {
-    fn revoking_lines(&mut self) {
-        let (text, mut at) = (self.text, 0);
-        for line in text.split_inclusive('\n') {
-            if let Some(rest) = line.trim().strip_prefix(SINCE_LINE) {
-                let (name, time) = rest.split_once(' ').unwrap_or_default();
-                if let Some(time) = unix_time(&DeValue::String(time.trim().into())) {
-                    self.revoked.add_since(name, time);
-                } else {
-                    self.problem(at, format!("expected {SINCE_LINE}NAME 2026-01-31T12:00:00Z"));
-                }
-            } else if let Some(rest) = line.trim().strip_prefix(WITHDRAWN_LINE) {
-                if let Some(hash) = hash(rest.trim()) {
-                    self.revoked.tokens.insert(hash);
-                } else {
-                    self.problem(at, format!("expected {WITHDRAWN_LINE}and 64 hexadecimal digits"));
-                }
+impl<'a> Reader<'a> {
+    fn new(text: &'a str) -> Self {
+        Self { text, problems: Vec::new(), revoked: Revoked::default() }
+    }
+
+    /// Obeys the comments that revoke. Returns the offsets of those that only look as if they did.
+    fn revoking_lines(&mut self) -> Vec<usize> {
+        let mut unreadable = Vec::new();
+        for (at, comment) in leasehold_input::toml::comments(self.text) {
+            match Comment::read(comment) {
+                Comment::Prose => {}
+                Comment::Since(name, time) => self.revoked.add_since(name, time),
+                Comment::Withdrawn(hash) => _ = self.revoked.tokens.insert(hash),
+                Comment::Unreadable => unreadable.push(at),
             }
-            at += line.len();
         }
+        unreadable
     }
 
     fn problem(&mut self, at: usize, what: impl Display) {
@@ -352,7 +386,7 @@ impl Reader<'_> {
 }
 
 /// Parses an RFC 3339 time, with or without quotes, into whole seconds after 1970.
-fn unix_time(value: &DeValue<'_>) -> Option<i64> {
+pub(super) fn unix_time(value: &DeValue<'_>) -> Option<i64> {
     let parsed = value.as_datetime().copied().or_else(|| value.as_str()?.parse().ok());
     let Datetime { date: Some(date), time: Some(time), offset: Some(offset) } = parsed? else {
         return None;
@@ -379,7 +413,7 @@ fn hashes(value: &DeValue<'_>) -> Option<Vec<[u8; 32]>> {
 }
 
 /// Parses 64 hexadecimal digits.
-fn hash(text: &str) -> Option<[u8; 32]> {
+pub(super) fn hash(text: &str) -> Option<[u8; 32]> {
     let digits: Option<Vec<u8>> =
         text.chars().map(|digit| digit.to_digit(16).map(|value| value as u8)).collect();
     let digits: [u8; 64] = digits?.try_into().ok()?;

@@ -154,6 +154,15 @@ impl Identity {
         self.granted(Right::Read).any(|pattern| pattern.covers_prefix(prefix))
     }
 
+    /// Whether a right is granted on all keys of a pattern.
+    pub fn may_all(&self, right: Right, keys: &Pattern) -> bool {
+        let text = keys.text.as_bytes();
+        let covers = |own: &Pattern| {
+            if keys.is_prefix { own.covers_prefix(text) } else { own.covers_key(text) }
+        };
+        self.granted(right).any(covers)
+    }
+
     /// Whether any key may be locked.
     pub fn may_lock_something(&self) -> bool {
         self.granted(Right::Lock).next().is_some()

@@ -40,18 +40,18 @@ impl Remote {
         Self { address, encrypted: false, uri_names: None, certificate: None }
     }
 
-    /// Fails if its certificate is revoked, or is older than `identity` allows.
+    /// Fails if its certificate has lapsed, or is older than `identity` allows.
     pub fn check_certificate(&self, identity: Option<&Identity>) -> Result<(), String> {
         let Some(certificate) = &self.certificate else { return Ok(()) };
         let since = identity.and_then(|identity| identity.certificates_since);
-        let why = if certificate.is_revoked() {
-            "revoked"
+        let why = if let Some(lapse) = certificate.lapse() {
+            lapse.to_string()
         } else if since.is_some_and(|since| certificate.not_before < since) {
-            "revoked: it is older than its identity's certificates-since"
+            "is revoked: it is older than its identity's certificates-since".to_owned()
         } else {
             return Ok(());
         };
-        Err(format!("the client's certificate (serial number {}) is {why}", certificate.serial))
+        Err(format!("the client's certificate (serial number {}) {why}", certificate.serial))
     }
 
     /// Whether nobody else can read what is sent.

@@ -12,6 +12,7 @@
 
 mod audit;
 mod check;
+mod comment;
 mod file;
 mod grants;
 mod identify;
@@ -33,8 +34,10 @@ use leasehold_input::secret;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
-pub use self::file::{NODE_PREFIX, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE, parse};
-pub use self::grants::{Identity, Right};
+pub use self::file::{
+    NODE_PREFIX, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE, parse, parse_accepted,
+};
+pub use self::grants::{Identity, Pattern, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::in_use::{InUse, Presence, merge as merge_credentials};
 pub use self::load::{Load, Meter, Ranking};
@@ -154,7 +157,7 @@ impl Access {
         let mut present = source.lock();
         *present = Layers::new(Arc::clone(&present.file), Some(Arc::new(permissions)));
         source.edition.store(edition, Ordering::SeqCst);
-        self.changes.fetch_add(1, Ordering::SeqCst);
+        self.note_change();
         true
     }
 
@@ -185,14 +188,12 @@ impl Access {
     /// Reads the permissions file again. If it cannot be used, the former permissions stay, and
     /// the result is false. `seal` turns a digest into the one that `status` shows.
     pub fn reload(&self, metrics: &Arc<Metrics>, seal: impl Fn(u64) -> u64) -> bool {
-        // The revocation lists have just been read again.
-        self.changes.fetch_add(1, Ordering::SeqCst);
         let Some(source) = &self.source else { return true };
-        match read(&source.path) {
-            Ok(permissions) => {
-                let (digest, mut present) = (permissions.digest(), source.lock());
-                *present = Layers::new(Arc::new(permissions), present.policy.clone());
-                self.changes.fetch_add(1, Ordering::SeqCst);
+        match source.reread() {
+            Ok(()) => {
+                self.note_change();
+                let present = source.lock();
+                let digest = present.file.digest();
                 match &present.policy {
                     None => audit::reloaded(digest, seal(digest)),
                     Some(policy) if policy.digest() == digest => {}
@@ -224,6 +225,11 @@ impl Access {
             audit::next_period();
             source.permissions().refill(times);
         }
+    }
+
+    /// Has all connections and waits checked again, because a credential may have become invalid.
+    pub fn note_change(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Returns how often the permissions or the revoked certificates may have changed so far.
@@ -372,6 +378,22 @@ impl Principal {
 impl Source {
     fn permissions(&self) -> Arc<Permissions> {
         Arc::clone(&self.lock().enforced)
+    }
+
+    /// Replaces the file's permissions, unless that would undo a revocation.
+    fn reread(&self) -> Result<(), String> {
+        let file = Arc::new(read(&self.path)?);
+        let mut present = self.lock();
+        let next = Layers::new(file, present.policy.clone());
+        if let Some(credential) = present.enforced.revived_by(&next.enforced) {
+            return Err(format!(
+                "{}: {credential} would work again, so the file may be an old one; install the \
+                 newest, or restart the node to accept this one",
+                self.path.display()
+            ));
+        }
+        *present = next;
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, Layers> {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_input::show;
+use rustls::pki_types::UnixTime;
 
 use super::settings;
 use super::setup::Setup;
@@ -99,7 +100,15 @@ impl Reloader {
 
     fn look(&mut self) {
         self.follow_credentials();
+        self.verify_connections();
         self.follow_peers();
+    }
+
+    /// At each look, because certificates expire, and a handshake can end after the CAs have changed.
+    fn verify_connections(&self) {
+        if self.tls.as_ref().is_some_and(|tls| tls.verify_connections(UnixTime::now())) {
+            self.access.note_change();
+        }
     }
 
     /// Stale `peers` harm only the next start, so the warning ends as soon as the file is right.
@@ -132,6 +141,9 @@ impl Reloader {
         self.tls_problem = problem.as_deref().map(show::brief);
         if problem.is_none() {
             self.note_authorities();
+            // The lists may revoke the certificates of open connections.
+            self.access.note_change();
+            self.verify_connections();
         }
         problem
     }

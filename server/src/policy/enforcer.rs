@@ -158,7 +158,8 @@ impl Enforcer {
 
     fn enforce(&self, bytes: &[u8]) -> Result<(), String> {
         let policy = Policy::decode(bytes)?;
-        let permissions = access::parse(&policy.permissions).map_err(|all| all.join("; "))?;
+        let permissions =
+            access::parse_accepted(&policy.permissions).map_err(|all| all.join("; "))?;
         let (edition, revoked) = (policy.edition, policy.revoked_certificates());
         let turn = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
         // First, because the new edition tells connections that their certificates were reviewed.

@@ -3,7 +3,7 @@
 //! Everything that a handshake would reject later is found here, while an operator looks: a wrong key, a
 //! certificate of another CA, a missing name, a missing purpose.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,8 +17,11 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use sha2::{Digest as _, Sha256};
 
+use super::chain::explain as explain_chain;
+use super::replaced::Replaced;
 use super::revoked::Revocations;
 use super::verifier::PeerVerifier;
 use super::{Current, Signature};
@@ -63,6 +66,12 @@ pub(super) struct Credentials {
     pub(super) revocations: Arc<Revocations>,
     /// The certificates of `tls-ca`.
     pub(super) cas: Vec<CertificateDer<'static>>,
+    /// Equal for equal `cas`.
+    pub(super) cas_digest: u64,
+    /// Accepts the chains that `cas` have signed. A node's certificate is also that of a client.
+    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    /// The CAs that earlier readings of `tls-ca` had.
+    pub(super) replaced: Replaced,
     /// The certificates of `tls-cert`.
     pub(super) chain: Vec<CertificateDer<'static>>,
 }
@@ -126,6 +135,11 @@ impl Credentials {
         let chain = pem::own_certificates(&files.cert);
         let chain = problems.unless_ok(chain.map_err(|why| wrong("tls-cert", &files.cert, why)));
         let key = problems.unless_ok(read_key(&files.key));
+        // In the wrong order, every other check would blame the wrong certificate.
+        let chain = chain.and_then(|chain| {
+            problems.unless_ok(check_order(&chain, key.as_ref(), &files.cert, &provider))?;
+            Some(chain)
+        });
         let expiry = chain.as_ref().zip(cas.as_ref()).map(|(chain, cas)| {
             first_expiry(chain, cas, |ca| {
                 let alone = trust(std::slice::from_ref(ca), &files.ca).map(Arc::new);
@@ -177,6 +191,8 @@ impl Credentials {
             files: Arc::clone(&revocations),
             policy: policy.clone(),
         };
+        let cas = cas.unwrap_or_default();
+        let digest = cas.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
         Ok(Self {
             // Clients without a certificate, or with a revoked one, get a sentence instead of an alert.
             clients: server(verifier(true)),
@@ -185,7 +201,10 @@ impl Credentials {
             node,
             expiry,
             revocations,
-            cas: cas.unwrap_or_default(),
+            cas,
+            cas_digest: u64::from_be_bytes(*digest.first_chunk().expect("it is longer")),
+            verifier: verifier(false),
+            replaced: Replaced::default(),
             chain: chain.unwrap_or_default(),
         })
     }
@@ -218,14 +237,15 @@ fn wrong(key: &'static str, path: &Path, what: impl Display) -> CredentialsError
 fn trust(cas: &[CertificateDer<'static>], path: &Path) -> Result<RootCertStore, CredentialsError> {
     let wrong = |what: String| wrong("tls-ca", path, what);
     let mut roots = RootCertStore::empty();
-    for certificate in cas {
+    for (index, certificate) in cas.iter().enumerate() {
+        let place = format!("certificate {} of {}", index + 1, cas.len());
         // rustls would accept any certificate here, and then everything that its owner signs.
         let is_ca = x509_parser::parse_x509_certificate(certificate).map(|(_, it)| it.is_ca());
-        if !is_ca.map_err(|error| wrong(format!("a certificate is damaged: {error}")))? {
-            return Err(wrong("a certificate in it is not that of a CA".to_owned()));
+        if !is_ca.map_err(|error| wrong(format!("{place} is damaged: {error}")))? {
+            return Err(wrong(format!("{place} is not that of a CA")));
         }
         let added = roots.add(certificate.clone());
-        added.map_err(|error| wrong(format!("a certificate cannot be used: {error}")))?;
+        added.map_err(|error| wrong(format!("{place} cannot be used: {error}")))?;
     }
     Ok(roots)
 }
@@ -272,6 +292,18 @@ pub(crate) fn check_private(path: &Path) -> Result<(), String> {
     ))
 }
 
+/// Fails if the key belongs to another certificate of the file than the first.
+fn check_order(
+    chain: &[CertificateDer<'static>],
+    key: Option<&PrivateKeyDer<'static>>,
+    path: &Path,
+    provider: &CryptoProvider,
+) -> Result<(), CredentialsError> {
+    let key = key.and_then(|key| provider.key_provider.load_private_key(key.clone_key()).ok());
+    let why = key.and_then(|key| pem::misplaced(chain, &key.public_key()?));
+    why.map_or(Ok(()), |why| Err(wrong("tls-cert", path, why)))
+}
+
 /// Checks that clients and other nodes will accept a node's certificate. Returns the name by which the
 /// nodes of this cluster know each other.
 fn check_chain(
@@ -295,10 +327,10 @@ fn check_chain(
     let (any, of_cluster) = (named(any)?, named(of_cluster)?);
     for name in [&any, &of_cluster] {
         let checked = verifier.verify_server_cert(own, between, name, &[], now);
-        checked.map_err(|error| explain_chain(&error, name, cluster))?;
+        checked.map_err(|error| explain_chain(&error, chain, name, cluster))?;
     }
     let checked = client_verifier(roots, provider, false)?.verify_client_cert(own, between, now);
-    checked.map_err(|error| explain_chain(&error, &of_cluster, cluster))?;
+    checked.map_err(|error| explain_chain(&error, chain, &of_cluster, cluster))?;
     Ok(of_cluster)
 }
 
@@ -311,42 +343,6 @@ fn client_verifier(
         WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
     let builder = if optional { builder.allow_unauthenticated() } else { builder };
     builder.build().map_err(|error| error.to_string())
-}
-
-fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String {
-    let mut text = match error {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            return "the certificate is not signed by a CA of tls-ca".to_owned();
-        }
-        Error::InvalidCertificate(
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-        ) => {
-            return "the certificate is not valid yet; compare this clock with its issuer's"
-                .to_owned();
-        }
-        Error::InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => "the certificate has expired, or one between it and the CA".to_owned(),
-        Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => format!(
-            "the certificate does not have the name {}, which belongs to cluster = {cluster:?}",
-            name.to_str()
-        ),
-        Error::InvalidCertificate(
-            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-        ) => "the certificate must serve for both servers and clients".to_owned(),
-        Error::InvalidCertificate(CertificateError::BadSignature) => {
-            return format!("the certificate is not signed by a CA of tls-ca; {}", pem::SAME_NAME);
-        }
-        Error::InvalidCertificate(
-            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-        ) => format!("the certificate's signature cannot be verified; {}", pem::SUPPORTED_KEYS),
-        error => format!("the certificate cannot be used: {error}"),
-    };
-    let _ = write!(text, "; `leaseholdd cert create-node --cluster {cluster}` makes a new one");
-    text
 }
 
 fn explain_pair(error: &Error, files: &Files) -> CredentialsError {

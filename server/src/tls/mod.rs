@@ -9,12 +9,14 @@
 //! accept connections without it, so that a running cluster can change over one node at a time.
 //!
 //! Invariants: new keys replace the old ones together or not at all; a connection keeps those with which
-//! it was made, but ends when the other side's certificate is revoked.
+//! it was made, but ends when a new one with the other side's certificate would be refused.
 
+mod chain;
 mod credentials;
 mod follow;
 mod net;
 mod presented;
+mod replaced;
 mod revoked;
 mod signature;
 mod stream;
@@ -27,8 +29,8 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use leasehold_input::pem::{SAME_NAME, SUPPORTED_KEYS};
-use rustls::pki_types::CertificateDer;
+use leasehold_input::pem::{self, SAME_NAME, SUPPORTED_KEYS};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, CertificateError, Error};
 
 use self::credentials::Credentials;
@@ -38,7 +40,7 @@ pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
 pub use self::follow::Follower;
 pub use self::net::{NodeNet, Reader, Writer, adopt};
-pub use self::presented::Presented;
+pub use self::presented::{Lapse, Presented};
 pub use self::revoked::{ListSummary, NODE_SUBJECT, Revocations, RevokedBy};
 pub use self::signature::Signature;
 
@@ -120,20 +122,23 @@ impl Tls {
     /// was valid before. Unless an operator `has_asked`, the CAs must accept the certificate in use:
     /// otherwise the files of another cluster would cut this node off from all its clients.
     pub fn reload(&self, has_asked: bool) -> Result<(), String> {
-        let loaded = Credentials::load(&self.files, &self.cluster, &self.policy).and_then(|next| {
-            let present = self.current();
-            let of = |key| move |what| vec![CredentialsError { key, what }];
-            if !has_asked && !next.knows_issuer_of(&present.chain) {
-                let path = self.files.ca.display();
-                return Err(of("tls-ca")(format!(
-                    "{path} lacks the CA of the certificate in use, so these may be another \
+        let loaded =
+            Credentials::load(&self.files, &self.cluster, &self.policy).and_then(|mut next| {
+                let present = self.current();
+                let of = |key| move |what| vec![CredentialsError { key, what }];
+                if !has_asked && !next.knows_issuer_of(&present.chain) {
+                    let path = self.files.ca.display();
+                    return Err(of("tls-ca")(format!(
+                        "{path} lacks the CA of the certificate in use, so these may be another \
                      cluster's files; put the right ones back, or reload the node to accept them"
-                )));
-            }
-            self.check_against_policy(&next).map_err(|problem| vec![problem])?;
-            next.revocations.check_replaces(&present.revocations).map_err(of("tls-crl"))?;
-            Ok(next)
-        });
+                    )));
+                }
+                self.check_against_policy(&next).map_err(|problem| vec![problem])?;
+                next.revocations.check_replaces(&present.revocations).map_err(of("tls-crl"))?;
+                next.replaced =
+                    present.replaced.after(&present.cas, &next.cas).map_err(of("tls-ca"))?;
+                Ok(next)
+            });
         let credentials = loaded.map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
             format!("the certificates were not replaced: {}", problems.join("; "))
@@ -143,6 +148,12 @@ impl Tls {
         self.in_use.review(&revocations);
         tracing::info!(revoked = revocations.count(), "the certificates were replaced");
         Ok(())
+    }
+
+    /// Ends the connections whose certificates have expired at `now`, or whose CA has left `tls-ca`.
+    /// Returns whether there were any. It may take long.
+    pub fn verify_connections(&self, now: UnixTime) -> bool {
+        self.in_use.verify(&self.current(), now)
     }
 
     /// Fails if the cluster's policy revokes this node's own chain.
@@ -203,9 +214,9 @@ impl Tls {
     }
 
     /// Checks the other side's certificates against the revocation lists, now and at every reload.
-    fn track(&self, chain: Vec<CertificateDer<'static>>) -> Arc<Presented> {
+    fn track(&self, chain: Vec<CertificateDer<'static>>, accepted_by: u64) -> Arc<Presented> {
         // In this order, a concurrent reload either finds the chain or has installed its lists.
-        let presented = self.in_use.add(chain);
+        let presented = self.in_use.add(chain, accepted_by);
         presented.review(&self.current().revocations);
         presented.review(&self.policy.get());
         presented
@@ -253,9 +264,17 @@ fn explain(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::BadSignature) => {
             format!("the other side's certificate is not signed by a CA of tls-ca; {SAME_NAME}")
         }
-        Error::InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => "the other side's certificate has expired".to_owned(),
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => format!(
+            "the other side's certificate has expired, or one between it and the CA: it ended at {}",
+            pem::date(*not_after)
+        ),
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
+            format!(
+                "the other side's certificate is not valid before {}, or one between it and the CA; \
+             compare this clock with its issuer's",
+                pem::date(*not_before)
+            )
+        }
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => "the other side's certificate is not that of a node of this cluster".to_owned(),
@@ -268,7 +287,7 @@ fn explain(error: &Error) -> String {
             format!("{refused}: it is not signed by a CA that the other side knows")
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            format!("{refused}: it has expired")
+            format!("{refused}: it has expired or is not valid yet, or one between it and the CA")
         }
         Error::AlertReceived(AlertDescription::BadCertificate) => refused.to_owned(),
         Error::AlertReceived(AlertDescription::DecryptError) => {

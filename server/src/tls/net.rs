@@ -140,7 +140,7 @@ impl NodeNet {
         accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Returns a client's certificate. The caller must refuse the client once it is revoked.
+    /// Returns a client's certificate. The caller must refuse the client once it has lapsed.
     pub fn presented(&self, reader: &Reader) -> Option<Arc<Presented>> {
         let Reader::Tls(reader) = reader else { return None };
         reader.track(self.tls.as_ref()?)
@@ -153,8 +153,10 @@ impl NodeNet {
     ) -> io::Result<(Reader, Writer, Option<ErrorCode>)> {
         let received = first_bytes(&mut tcp.0).await?;
         let ((reader, writer), code) = if is_tls(&received) {
-            let config = Arc::clone(&tls.current().clients);
-            let stream = self.shake_hands(config, tcp, received, Stage::First).await?;
+            let keys = tls.current();
+            let stream = self
+                .shake_hands(&keys.clients, keys.cas_digest, tcp, received, Stage::First)
+                .await?;
             (encrypted(stream), ErrorCode::CERTIFICATE_REQUIRED)
         } else {
             (plain(tcp, received.unread().to_vec()), ErrorCode::TLS_REQUIRED)
@@ -174,9 +176,9 @@ impl NodeNet {
         }
         let keys = tls.current();
         // Peers go before new clients, whom this node cannot serve without them.
-        let config = Arc::clone(&keys.peers);
-        let mut stream = self.shake_hands(config, tcp, received, Stage::Begun).await?;
-        stream::end_if_revoked(&mut stream.0, &mut stream.1, tls)?;
+        let mut stream =
+            self.shake_hands(&keys.peers, keys.cas_digest, tcp, received, Stage::Begun).await?;
+        stream::end_at_lapse(&mut stream.0, &mut stream.1, tls)?;
         // Clients have certificates of the same CA.
         if stream.0.with_certificate(|shown| is_node(shown, &keys.node)) == Some(true) {
             return Ok(encrypted(stream));
@@ -188,15 +190,16 @@ impl NodeNet {
     /// The accepting side of a TLS handshake.
     async fn shake_hands(
         &self,
-        config: Arc<ServerConfig>,
+        config: &Arc<ServerConfig>,
+        cas_digest: u64,
         tcp: Tcp,
         received: Received,
         stage: Stage,
     ) -> io::Result<(TlsReader, TlsWriter)> {
-        let session = ServerConnection::new(config).map_err(|error| invalid(&error))?;
+        let session = ServerConnection::new(Arc::clone(config)).map_err(|error| invalid(&error))?;
         let session = Box::new(session.into());
         let (mut reader, writer) =
-            stream::shake_hands(session, tcp, received, &self.turns, stage).await?;
+            stream::shake_hands(session, tcp, received, &self.turns, stage, cas_digest).await?;
         reader.names = reader.with_certificate(names);
         Ok((reader, writer))
     }
@@ -204,14 +207,22 @@ impl NodeNet {
     /// The connecting side.
     async fn dial(&self, tls: &Tls, tcp: Tcp) -> io::Result<Stream> {
         let keys = tls.current();
+        let cas_digest = keys.cas_digest;
         // This makes the key shares of the hello.
         let begin = move || ClientConnection::new(Arc::clone(&keys.dial), keys.node.clone());
         // As for accepted peers.
         let session = self.turns.compute(Stage::Begun, begin).await?;
         let session = Box::new(session.map_err(|error| invalid(&error))?.into());
-        let (mut reader, mut writer) =
-            stream::shake_hands(session, tcp, Received::new(), &self.turns, Stage::Begun).await?;
-        stream::end_if_revoked(&mut reader, &mut writer, tls)?;
+        let (mut reader, mut writer) = stream::shake_hands(
+            session,
+            tcp,
+            Received::new(),
+            &self.turns,
+            Stage::Begun,
+            cas_digest,
+        )
+        .await?;
+        stream::end_at_lapse(&mut reader, &mut writer, tls)?;
         Ok(encrypted((reader, writer)))
     }
 }

@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Connection};
 
 use super::turns::{Stage, Turns};
-use super::{Presented, Tls, cause};
+use super::{Lapse, Presented, Tls, cause};
 use crate::env::{ByteReader, ByteWriter, CertificateNames};
 use crate::rt::net::{TcpReader, TcpWriter};
 
@@ -65,6 +65,8 @@ pub struct TlsReader {
     session: Rc<RefCell<Connection>>,
     received: Received,
     pub(super) names: Option<CertificateNames>,
+    /// `Credentials::cas_digest` of the handshake.
+    accepted_by: u64,
     peer: Peer,
 }
 
@@ -82,16 +84,17 @@ struct Peer(Option<Arc<Presented>>);
 
 impl Peer {
     fn check(&self) -> io::Result<()> {
-        if self.0.as_deref().is_some_and(Presented::is_revoked) {
-            let why = cause(&CertificateError::Revoked.into());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        }
-        Ok(())
+        let why = match self.0.as_deref().and_then(Presented::lapse) {
+            None => return Ok(()),
+            Some(Lapse::Revoked) => cause(&CertificateError::Revoked.into()),
+            Some(lapse) => format!("the certificate with which the link began {lapse}").into(),
+        };
+        Err(io::Error::new(io::ErrorKind::InvalidData, why))
     }
 }
 
-/// Makes all reads and writes fail once the other side's certificate is revoked.
-pub(super) fn end_if_revoked(
+/// Makes all reads and writes fail once the other side's certificate is not valid any more.
+pub(super) fn end_at_lapse(
     reader: &mut TlsReader,
     writer: &mut TlsWriter,
     tls: &Tls,
@@ -109,6 +112,7 @@ pub(super) async fn shake_hands(
     mut received: Received,
     turns: &Rc<Turns>,
     mut stage: Stage,
+    accepted_by: u64,
 ) -> io::Result<(TlsReader, TlsWriter)> {
     let (mut sealed, mut processed) = (Vec::new(), Ok(()));
     loop {
@@ -127,7 +131,10 @@ pub(super) async fn shake_hands(
     }
     let session = Rc::new(RefCell::new(*session));
     let writer = TlsWriter { tcp: tcp.1, session: Rc::clone(&session), sealed, peer: Peer(None) };
-    Ok((TlsReader { tcp: tcp.0, session, received, names: None, peer: Peer(None) }, writer))
+    Ok((
+        TlsReader { tcp: tcp.0, session, received, names: None, accepted_by, peer: Peer(None) },
+        writer,
+    ))
 }
 
 /// Gives the session received bytes, some thousand at most.
@@ -164,7 +171,10 @@ impl TlsReader {
 
     /// See `Tls::track`.
     pub(super) fn track(&self, tls: &Tls) -> Option<Arc<Presented>> {
-        self.session.borrow().peer_certificates().map(|chain| tls.track(chain.to_vec()))
+        self.session
+            .borrow()
+            .peer_certificates()
+            .map(|chain| tls.track(chain.to_vec(), self.accepted_by))
     }
 
     /// Takes plain bytes out of the session; `None` if it has none. 0 is the end of the stream.

@@ -390,8 +390,36 @@ fn new_keys_count_from_the_next_handshake_and_bad_ones_never() {
         tls.reload(true).unwrap();
         let (ours, theirs) = port.connect(&net, &next_ca.net("prod")).await;
         assert!(ours.is_ok() && theirs.is_ok());
+        assert!(tls.verify_connections(UnixTime::now()));
+        let errors = [writer.write_all(b"x").await.err(), reader.read(&mut [0; 9]).await.err()];
+        for error in errors.map(|error| error.expect("its CA is gone")) {
+            assert!(error.to_string().contains("no longer signed by a CA"), "{error}");
+            assert_eq!(Revoked::of(&error), None, "the node may have a new certificate");
+        }
+    });
+}
+
+#[test]
+fn a_link_outlasts_a_further_ca_but_not_its_certificate() {
+    let (ca, next_ca) = (Authority::new(), Authority::new());
+    let files = ca.node("prod");
+    let tls = Tls::open(&files, "prod", false).unwrap();
+    let (net, mut port) = (NodeNet::new(Some(tls.clone())), Port::open());
+    OsRt::run(async {
+        let (dialled, accepted) = port.connect(&net, &net).await;
+        let (mut reader, mut writer) = (accepted.unwrap().0, dialled.unwrap().1);
+        let both = [&next_ca.node("prod").ca, &files.ca].map(|path| fs::read(path).unwrap());
+        fs::write(&files.ca, both.concat()).unwrap();
+        tls.reload(false).unwrap();
+        let at =
+            |seconds: i64| UnixTime::since_unix_epoch(Duration::from_secs(seconds.cast_unsigned()));
+        assert!(!tls.verify_connections(at(tls.expiry().at)));
         writer.write_all(b"x").await.unwrap();
-        assert_eq!(reader.read(&mut [0; 9]).await.unwrap(), 1, "old connections go on");
+        assert_eq!(reader.read(&mut [0; 9]).await.unwrap(), 1);
+
+        assert!(tls.verify_connections(at(tls.expiry().at + 1)));
+        let error = writer.write_all(b"x").await.unwrap_err();
+        assert!(error.to_string().contains("has expired"), "{error}");
     });
 }
 

@@ -211,10 +211,10 @@ fn certificates_and_ca_are_replaced_without_a_restart() {
     let (new_client, other) = lock(cluster.client_config(), "b").expect("the new CA counts");
     other.release().expect("it is held");
     new_client.close().expect("an orderly end");
-    for (name, bytes) in ["tests.pem", "tests-key.pem"].iter().zip(&old_client) {
-        write(name, bytes);
-    }
-    let refused = lock(cluster.client_config().call_timeout(FAILS_WITHIN), "b").err();
+    // Not in the holder's files, which it reads when the nodes end its first connection.
+    write("old.pem", &old_client.concat());
+    let old = cluster.client_config().certificate(keys.path("old.pem"), keys.path("old.pem"));
+    let refused = lock(old.call_timeout(FAILS_WITHIN), "b").err();
     let refused = refused.expect("the old CA no longer counts").to_string();
     assert!(refused.contains("refuses the client's certificate"), "{refused}");
     assert_eq!(guard.state(), HoldState::Held);

@@ -104,7 +104,7 @@ impl Connection {
         }
     }
 
-    /// Ends the connection if the client's certificate has been revoked.
+    /// Ends the connection if the client's certificate is not valid any more.
     fn review_certificate(&self) {
         let principal = self.principal.borrow();
         let identity = principal.as_ref().map(|principal| &*principal.identity);
