@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use leasehold::admin::{Admin, ApplyPolicy, PolicyStatus};
 use leasehold_input::{pem, toml};
-use leasehold_protocol::access::UNCHANGED;
+use leasehold_protocol::access::{DIRECTORY_MARK, UNCHANGED};
 use serde_json::{Value, json};
 
 use super::exit::{CliError, FAILED, UNKNOWN};
@@ -39,6 +39,7 @@ enum Verb {
 }
 
 #[derive(clap::Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct Apply {
     /// Permissions file; with --crl, the default is to keep the policy's permissions
     #[arg(long, value_name = "FILE", required_unless_present = "crl")]
@@ -59,6 +60,13 @@ struct Apply {
     /// Let revoked credentials work again if the files no longer revoke them
     #[arg(long)]
     allow_revival: bool,
+    /// Change a policy that is kept in a directory of `leaseholdd init`, although that directory
+    /// would undo the change after a loss
+    #[arg(long)]
+    bypass_directory: bool,
+    /// The caller is such a directory
+    #[arg(long, hide = true)]
+    from_directory: bool,
     /// Has no effect
     #[arg(long, hide = true)]
     assume_upgraded: bool,
@@ -74,7 +82,8 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
 
 async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError> {
     let client = options.connect().await?;
-    let policy = client.admin().policy(with_permissions).await?;
+    let mut policy = client.admin().policy(with_permissions).await?;
+    policy.permissions = policy.permissions.replace(DIRECTORY_MARK, "");
     if options.json {
         let mut object = object(&policy);
         object["cluster_id"] = client.cluster_id().to_string().into();
@@ -141,19 +150,41 @@ async fn prepare(options: &Options, args: &Apply) -> Result<(Admin, ApplyPolicy)
         (given, _) => given,
     };
     let admin = options.connect().await?.admin();
+    let present = admin.policy(true).await?;
+    let is_in_directory = present.permissions.contains(DIRECTORY_MARK);
     let (permissions, replaces) = match permissions {
         Some(permissions) => (permissions, replaces),
-        None => match admin.policy(true).await? {
-            PolicyStatus { edition: 0, .. } => {
-                return Err(CliError::Usage("the first edition needs --permissions".to_owned()));
-            }
-            policy => (policy.permissions, Some(policy.edition)),
-        },
+        None if present.edition == 0 => {
+            return Err(CliError::Usage("the first edition needs --permissions".to_owned()));
+        }
+        None => (present.permissions, Some(present.edition)),
     };
-    let request = admin.apply_policy(permissions).dry_run(args.dry_run);
+    let mark = if is_in_directory || args.from_directory { DIRECTORY_MARK } else { "" };
+    let request = admin.apply_policy(permissions.replace(DIRECTORY_MARK, "") + mark);
     let request = request.allow_revival(args.allow_revival);
     let request = lists.iter().fold(request, |request, list| request.revoking(&**list));
-    Ok((admin, replaces.into_iter().fold(request, ApplyPolicy::replacing)))
+    let request = replaces.into_iter().fold(request, ApplyPolicy::replacing);
+    let may_change_anything = args.from_directory || args.bypass_directory || args.dry_run;
+    if is_in_directory && !may_change_anything {
+        check_only_adds(request.clone()).await?;
+    }
+    Ok((admin, request.dry_run(args.dry_run)))
+}
+
+/// After a loss, a directory brings back the policy as it last saw it. That may cost an identity or a
+/// token that was added without it, but must not undo a withdrawal.
+async fn check_only_adds(request: ApplyPolicy) -> Result<(), CliError> {
+    let changes = request.dry_run(true).await?.changes;
+    let Some(change) =
+        changes.iter().find(|line| !line.starts_with('+') && !line.starts_with(UNCHANGED))
+    else {
+        return Ok(());
+    };
+    Err(CliError::Usage(format!(
+        "the policy is kept in a directory of `leaseholdd init`, which would undo this change after a \
+         loss ({change}); use `leaseholdd tenant apply --permissions FILE` or `leaseholdd cert revoke`, \
+         or add --bypass-directory"
+    )))
 }
 
 fn wrong(file: &Path) -> impl FnOnce(String) -> CliError {

@@ -24,8 +24,8 @@ pub(super) struct Policy {
     pub(super) permissions: String,
     /// The revoked certificates of all editions.
     pub(super) revoked: Vec<RevokedBy>,
-    /// The hashes of the access tokens that only earlier editions had.
-    pub(super) withdrawn_tokens: Vec<[u8; 32]>,
+    /// The hashes of the access tokens and of the rights that only earlier editions had.
+    pub(super) withdrawn: Vec<[u8; 32]>,
     /// The identities that only earlier editions had, each with the earliest `certificates-since`
     /// with which it may return.
     pub(super) removed_identities: Vec<(String, i64)>,

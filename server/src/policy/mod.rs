@@ -6,7 +6,7 @@
 //! and then fences all shards, so that they refuse the clients of nodes that lag (`change`). Until the
 //! first edition, nodes use their own files.
 //!
-//! Invariants: a node's edition only rises; no revocation is taken back unless the administrator
+//! Invariants: a node's edition only rises; no revocation and no withdrawal of a right is taken back unless the administrator
 //! allows that; long work on a policy never runs on a core.
 
 mod change;
@@ -14,6 +14,7 @@ mod document;
 mod enforcer;
 mod nodes;
 mod revise;
+mod rights;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

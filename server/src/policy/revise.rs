@@ -11,6 +11,7 @@ use leasehold_protocol::limits::{MESSAGE_LEN_MAX, PERMISSIONS_LEN_MAX, POLICY_LE
 use super::document::Policy;
 use super::enforcer::Enforcer;
 use super::nodes::MemberAccess;
+use super::rights;
 use crate::access::{self, Credential, Identity, Permissions};
 use crate::tls::{Presented, Revocations, RevokedBy, Tls};
 
@@ -57,6 +58,8 @@ struct Difference {
     changes: Vec<String>,
     /// The changes that take a revocation back.
     revivals: Vec<String>,
+    /// The rights that an earlier edition has withdrawn, and that come back.
+    returning_rights: Vec<String>,
     /// The revoked certificates that the lists lack, and that `--allow-revival` would make valid.
     unlisted: Option<String>,
 }
@@ -76,13 +79,16 @@ impl Change {
         let (former, next) =
             (self.enforcer.access().stated_permissions(), parse(&proposal.permissions)?);
         let mut difference = Difference::default();
+        let removed_identities = self.compare_identities(&former, &next, &mut difference);
+        let mut withdrawn = self.compare_tokens(&former, &next, &mut difference);
+        difference.returning_rights = rights::compare(&former, &next, &mut withdrawn);
         let policy = Policy {
             edition: self.base.edition + 1,
             upload: self.apply.upload,
             author: self.apply.author.name.clone(),
             applied_ms: self.now_ms,
-            removed_identities: self.compare_identities(&former, &next, &mut difference),
-            withdrawn_tokens: self.compare_tokens(&former, &next, &mut difference),
+            removed_identities,
+            withdrawn: withdrawn.into_iter().collect(),
             revoked: self.compare_certificates(&proposal.revocation_lists, &mut difference)?,
             permissions: proposal.permissions,
         };
@@ -141,6 +147,15 @@ impl Change {
                  --allow-revival{}",
                 listed(&difference.revivals),
                 also.unwrap_or_default()
+            ));
+        }
+        // Whoever names the present edition knows of all withdrawals so far.
+        let is_deliberate = self.apply.replaces.is_some() || self.apply.allows_revival;
+        if !difference.returning_rights.is_empty() && !is_deliberate {
+            return Err(format!(
+                "withdrawn rights would come back ({}); start from `leasehold policy show \
+                 --permissions`, or add --replace {edition} to grant them again",
+                listed(&difference.returning_rights)
             ));
         }
         Ok(())
@@ -213,13 +228,13 @@ impl Change {
         removed.into_iter().collect()
     }
 
-    /// Returns the access tokens that are withdrawn.
+    /// Returns what was withdrawn so far, and the access tokens that are withdrawn now.
     fn compare_tokens(
         &self,
         former: &Permissions,
         next: &Permissions,
         difference: &mut Difference,
-    ) -> Vec<[u8; 32]> {
+    ) -> BTreeSet<[u8; 32]> {
         let describe = |hash: [u8; 32], identity: &Identity| {
             let digits = Credential::Token(hash).token_digits().unwrap_or_default();
             format!("{}: access token {digits}", identity.name)
@@ -229,7 +244,7 @@ impl Change {
                 .identity(&Credential::Token(hash))
                 .is_some_and(|it| it.name == identity.name)
         };
-        let mut withdrawn: BTreeSet<_> = self.base.withdrawn_tokens.iter().copied().collect();
+        let mut withdrawn: BTreeSet<_> = self.base.withdrawn.iter().copied().collect();
         withdrawn.extend(former.revoked().tokens.iter().chain(&next.revoked().tokens));
         for (hash, identity) in next.tokens().filter(|(hash, it)| !has(former, *hash, it)) {
             let line = format!("+ {}", describe(hash, identity));
@@ -243,7 +258,7 @@ impl Change {
             difference.changes.push(format!("- {} is withdrawn", describe(hash, identity)));
             withdrawn.extend(next.identity(&Credential::Token(hash)).is_none().then_some(hash));
         }
-        withdrawn.into_iter().collect()
+        withdrawn
     }
 
     /// Returns the certificates that are revoked. Those that the lists lack stay so, because the lists

@@ -1,9 +1,12 @@
 //! Nodes refuse revoked certificates, also on open connections, and no bad list lets them back in.
 
 mod agreement;
+mod chains;
 mod commands;
+mod connections;
 mod lasting;
 mod lists;
+mod older;
 mod policy;
 mod reopen;
 mod slips;

@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
+use super::call::Call;
 use super::client::Credential;
 use super::directory::{Directory, entries};
 use super::kubernetes::Namespace;
 use super::node::Node;
 use super::{CA, CLIENTS, Place, policy, revocations, revoke, set_mode};
+use crate::access::Permissions;
 use crate::cli::cert::{self, CRL, Certificate, LEDGER, Ledger, Revoked};
 
 const NEXT: &str = "next";
@@ -108,10 +110,11 @@ fn add(dir: &mut Directory, key_type: Option<cert::KeyType>) -> Result<String, S
 }
 
 fn switch(dir: &mut Directory) -> Result<String, String> {
+    let permissions = with_later_revocations(dir)?;
     let ca = dir.join(CA);
     let next = ca.join(NEXT);
     let (old, new) = (Ledger::read(&ca)?, Ledger::read(&next)?);
-    let notes = reissue(dir, &next, &revoke::on_record(dir, &old)?)?;
+    let notes = reissue(dir, &next, &revoke::on_record(dir, &old)?, &permissions)?;
 
     let others = new.ca.remove_from(&dir.read(&ca.join(TRUSTED))?);
     dir.put(ca.join(TRUSTED), new.ca.pem() + &others, 0o644);
@@ -128,10 +131,26 @@ fn switch(dir: &mut Directory) -> Result<String, String> {
     Ok(notes)
 }
 
+/// Returns the directory's permissions with the policy's revocations, and adds the policy's revoked
+/// certificates to the lists. An older copy would otherwise give them successors.
+fn with_later_revocations(dir: &mut Directory) -> Result<Permissions, String> {
+    let (own, call) = (revocations::parse(&policy::common_permissions(dir)?)?, Call::default());
+    // The CA must be replaceable while the cluster is down, as when its certificates have expired.
+    let Some(policy) = call.fetch(dir).ok().filter(|policy| policy.edition > 0) else {
+        return Ok(own);
+    };
+    revoke::follow(dir, &call, &policy)?;
+    Ok(own.revoking(revocations::parse(&policy.permissions)?.revoked()))
+}
+
 /// Replaces the certificates in use by those of the CA in `next`, unless they are revoked. Returns what
 /// to print.
-fn reissue(dir: &mut Directory, next: &Path, revoked: &Revoked) -> Result<String, String> {
-    let permissions = revocations::parse(&policy::common_permissions(dir)?)?;
+fn reissue(
+    dir: &mut Directory,
+    next: &Path,
+    revoked: &Revoked,
+    permissions: &Permissions,
+) -> Result<String, String> {
     let mut notes = String::new();
     let mut is_valid = |file: &Path, since: Option<i64>| -> Result<bool, String> {
         let Some(present) = Certificate::read(file)? else { return Ok(false) };

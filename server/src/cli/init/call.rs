@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::directory::Directory;
 use super::node::Node;
-use super::{CA, CLIENTS, OPERATOR, at};
+use super::{CA, CLIENTS, NODES, OPERATOR, at, policy};
 use crate::cli::Failure;
 use crate::cli::cert::{Certificate, Ledger};
 use crate::exit::Exit;
@@ -24,6 +24,9 @@ const PROGRAM: &str = "leasehold";
 const NOT_DONE: [i32; 3] = [2, 122, 123];
 /// A shell's exit code for a program that it does not find.
 const NOT_FOUND: i32 = 127;
+
+/// Shows every difference, also those that would be refused, and changes nothing.
+pub(super) const COMPARE: [&str; 2] = ["--dry-run", "--allow-revival"];
 
 /// How to call `leasehold`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -46,6 +49,7 @@ pub(super) struct Policy {
     /// 0 while the nodes use their files.
     pub(super) edition: u64,
     pub(super) permissions: String,
+    pub(super) revoked_certificates: u64,
     pub(super) nodes: Members,
 }
 
@@ -133,9 +137,18 @@ impl From<CallError> for Failure {
 
 impl Call {
     pub(super) fn fetch(&self, dir: &Directory) -> Result<Policy, CallError> {
-        // Reading changes nothing, however it ends.
-        self.run(dir, &["policy", "show", "--permissions"])
-            .map_err(|error| CallError { is_unknown: false, ..error })
+        self.run(dir, &["policy", "show", "--permissions"]).map_err(|mut error: CallError| {
+            if error.is_identity_refused() && policy::is_carried(dir) {
+                let _ = write!(
+                    error.why,
+                    "\nif the cluster has lost its policy, its nodes know only the credentials in their \
+                     own files: if this is the newest copy, give each node its files from {}, and reload it",
+                    dir.join(NODES).display()
+                );
+            }
+            // Reading changes nothing, however it ends.
+            CallError { is_unknown: false, ..error }
+        })
     }
 
     /// Returns whether the cluster says that it is closed. A later call explains why one does not answer.
@@ -155,6 +168,26 @@ impl Call {
         &self,
         dir: &Directory,
         edition: u64,
+        proposal: (&str, Option<&str>),
+        flags: &[&str],
+    ) -> Result<Applied, CallError> {
+        self.propose(dir, proposal, &[&[&*format!("--replace={edition}")], flags].concat())
+    }
+
+    /// Fails if the permissions bring back what the cluster has withdrawn. `apply` lets rights return,
+    /// because it names an edition.
+    pub(super) fn check_returns_nothing(
+        &self,
+        dir: &Directory,
+        permissions: &str,
+    ) -> Result<(), CallError> {
+        let tried = self.propose(dir, (permissions, None), &["--dry-run"]);
+        tried.map(drop).map_err(|error| error.why.into())
+    }
+
+    fn propose(
+        &self,
+        dir: &Directory,
         (permissions, crl): (&str, Option<&str>),
         flags: &[&str],
     ) -> Result<Applied, CallError> {
@@ -162,9 +195,8 @@ impl Call {
         let files = tempfile::tempdir().or_else(|_| tempfile::tempdir_in(dir.join("")));
         let files = files.map_err(at(&env::temp_dir()))?;
         let root = std::path::absolute(files.path()).map_err(at(files.path()))?;
-        let replace = format!("--replace={edition}");
         let mut args: Vec<PathBuf> =
-            ["policy", "apply", &replace].iter().chain(flags).map(Into::into).collect();
+            ["policy", "apply", "--from-directory"].iter().chain(flags).map(Into::into).collect();
         for (flag, text) in [("--permissions", Some(permissions)), ("--crl", crl)] {
             let Some(text) = text else { continue };
             let file = root.join(flag.trim_start_matches('-'));

@@ -192,7 +192,7 @@ impl Delivery {
         if let Some(draft) = self.draft() {
             draft.revoked.extend_from_slice(certificates);
         }
-        revoke::publish(dir, &dir.join(CA), certificates, Vec::new())
+        revoke::publish(dir, &dir.join(CA), certificates)
     }
 
     /// Applies the change or says how to, and writes the directory. Returns what to print, which

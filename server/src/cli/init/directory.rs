@@ -26,6 +26,8 @@ pub(super) struct Directory {
     deletions: Vec<PathBuf>,
     /// The certificates for the ledger.
     issued: Vec<String>,
+    /// The serial numbers that the cluster has revoked, and that the lists on disk may lack.
+    pub(super) revoked_elsewhere: Vec<Vec<u8>>,
     /// What to tell the operator once the changes are written.
     pub(super) warning: Option<String>,
     _lock: File,
@@ -51,6 +53,7 @@ impl Directory {
             changes: Changes::new(),
             deletions: Vec::new(),
             issued: Vec::new(),
+            revoked_elsewhere: Vec::new(),
             warning: None,
             _lock: lock,
         })

@@ -64,8 +64,20 @@ impl Apply {
                 check_equal(&dir, &self.call, &policy, &text, revival).map(|()| policy.edition)?
             }
         };
+        // The directory's edition says nothing about the age of a file that was put into it. With
+        // another edition, the cluster refuses the change anyway.
+        let is_confirmed = self.replace.is_some() || self.allow_revival;
+        let follows_a_policy = policy.edition > 0 && based_on == policy.edition;
+        if follows_a_policy && !is_confirmed && !self.dry_run {
+            self.call.check_returns_nothing(&dir, &text)?;
+        }
+        // As it is, so that a refusal names the certificates that --allow-revival would revive.
+        let crl = list(&dir)?;
+        if !self.allow_revival && !is_current(&dir, &policy)? {
+            revoke::follow(&mut dir, &self.call, &policy).map_err(CallError::from)?;
+        }
         let flags = [revival, if self.dry_run { &["--dry-run"] } else { &[] }].concat();
-        let applied = self.call.apply(&dir, based_on, (&text, list(&dir)?.as_deref()), &flags)?;
+        let applied = self.call.apply(&dir, based_on, (&text, crl.as_deref()), &flags)?;
         let report = applied.report(&applied.changes);
         if self.dry_run {
             return Ok(report);
@@ -94,6 +106,17 @@ fn is_ancestor(dir: &Directory, policy: &Policy) -> Result<bool, String> {
         None => edition == policy.edition || !has_later_revocation(dir, policy),
     };
     Ok(is_same && edition <= policy.edition && policy.edition > 0)
+}
+
+/// Whether the directory is based on the cluster's present edition.
+fn is_current(dir: &Directory, policy: &Policy) -> Result<bool, String> {
+    Ok(is_ancestor(dir, policy)? && edition(dir)? == policy.edition)
+}
+
+/// Whether the directory is based on this cluster, or on one from which it has inherited its policy.
+pub(super) fn is_of_known_cluster(dir: &Directory, policy: &Policy) -> bool {
+    let cluster = dir.read(&dir.join(CLUSTER)).unwrap_or_default();
+    policy.inherited_editions.keys().chain([&policy.cluster_id]).any(|id| cluster.contains(id))
 }
 
 /// Which of the directory and the cluster has the later permissions.
@@ -206,8 +229,7 @@ pub(super) fn with_own_revocations(dir: &Directory, text: &str) -> Result<String
 /// Brings the directory's copy up to date, unless it has an unapplied change. Fails if it may have
 /// changes that the cluster has lost.
 pub(super) fn follow(dir: &mut Directory, call: &Call, policy: &Policy) -> Result<(), String> {
-    let is_ancestor = is_ancestor(dir, policy)?;
-    if !is_ancestor {
+    if !is_ancestor(dir, policy)? {
         let (own, crl) = (common_permissions(dir)?, list(dir)?);
         let tried = call.apply(dir, policy.edition, (&own, crl.as_deref()), &["--dry-run"]);
         let found = tried.map_or_else(|error| error.why, |tried| tried.differences.join("\n"));
@@ -221,7 +243,10 @@ pub(super) fn follow(dir: &mut Directory, call: &Call, policy: &Policy) -> Resul
             ));
         }
     }
-    let is_current = is_ancestor && edition(dir)? == policy.edition;
+    let is_current = is_current(dir, policy)?;
+    if !is_current {
+        revoke::follow(dir, call, policy)?;
+    }
     set_basis(dir, policy, policy.edition);
     let permissions = edit::line_feeds(&policy.permissions);
     if common_permissions(dir).is_ok_and(|own| edit::line_feeds(&own) == permissions) {

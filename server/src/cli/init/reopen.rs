@@ -7,17 +7,13 @@ use std::time::Duration;
 use clap::Parser;
 use leasehold_input::duration;
 
-use super::call::{Call, CallError, Policy};
+use super::call::{COMPARE, Call, CallError, Policy};
 use super::directory::Directory;
 use super::kubernetes::Namespace;
 use super::policy::{self, Newer};
 use super::{CA, PERMISSIONS, Place, revocations, revoke};
 use crate::cli::Failure;
 use crate::cli::cert::CRL;
-use crate::policy::revived_serial;
-
-/// Shows every difference, also those that would be refused, and changes nothing.
-const COMPARE: [&str; 2] = ["--dry-run", "--allow-revival"];
 
 /// Bring back the access policy after a loss or a restore, and then open the cluster
 #[derive(Debug, Parser)]
@@ -75,23 +71,35 @@ impl Reopen {
                 let own = revocations::join(&policy::common_permissions(dir)?, enforced.revoked())?;
                 if newer == Newer::Unknown {
                     self.check_agrees(dir, policy, &own)?;
+                } else if !policy::is_of_known_cluster(dir, policy) {
+                    self.check_is_not_older(dir, policy, &own)?;
                 }
                 own
             }
         };
+        revoke::follow(dir, &self.call, policy).map_err(CallError::from)?;
         // Joins the copies of the list, one of which may be the only one that has a certificate.
-        revoke::publish(dir, &dir.join(CA), &[], Vec::new())?;
+        let notes = revoke::publish(dir, &dir.join(CA), &[])?;
         let crl = policy::list(dir)?;
-        let proposal = (&*permissions, crl.as_deref());
-        let compared = self.call.apply(dir, policy.edition, proposal, &COMPARE)?;
-        let applied = self.call.apply(dir, policy.edition, proposal, &[])?;
-
-        let unlisted = compared.changes.iter().filter_map(|line| revived_serial(line)).collect();
-        let notes = revoke::publish(dir, &dir.join(CA), &[], unlisted)?;
+        let applied = self.call.apply(dir, policy.edition, (&permissions, crl.as_deref()), &[])?;
         policy::set_permissions(dir, &permissions);
         policy::set_basis(dir, policy, applied.edition);
         dir.commit()?;
         Ok(applied.report(&applied.differences) + &notes)
+    }
+
+    /// A higher edition of an unknown cluster may be from another restore of the same backup, but also
+    /// from before an earlier loss, after which the editions began anew.
+    fn check_is_not_older(
+        &self,
+        dir: &Directory,
+        policy: &Policy,
+        own: &str,
+    ) -> Result<(), CallError> {
+        if self.call.check_returns_nothing(dir, own).is_ok() {
+            return Ok(());
+        }
+        self.check_agrees(dir, policy, own)
     }
 
     /// Only the operator can choose between permissions that have both changed.

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use super::call::{COMPARE, Call, Policy};
 use super::client::Credential;
 use super::delivery::retrying;
 use super::directory::{self, Directory};
@@ -10,6 +11,7 @@ use super::node::Node;
 use super::{Applying, CA, CLIENTS, CONFIG, edit, policy};
 use crate::cli::Failure;
 use crate::cli::cert::{self, CRL, Certificate, Ledger, Revoked};
+use crate::policy::revived_serial;
 
 /// Whether the directory has a revocation list. If not, its nodes may be too old to read one.
 pub(super) fn has_list(dir: &Directory) -> bool {
@@ -58,7 +60,7 @@ fn revoke_one(root: &Path, file_or_serial: &Path, applying: &Applying) -> Result
         )
         .into());
     }
-    let text = publish(&mut dir, &ca, &[certificate], Vec::new())?;
+    let text = publish(&mut dir, &ca, &[certificate])?;
     dir.commit()?;
     Ok(format!(
         "{text}give {list} to `leasehold policy apply --crl`, or to each node as its tls-crl, and \
@@ -93,7 +95,29 @@ pub(super) fn on_record(dir: &Directory, ledger: &Ledger) -> Result<Revoked, Str
     for place in dir.nodes().into_iter().chain([dir.join(CA)]) {
         revoked.merge(&place)?;
     }
+    for serial in &dir.revoked_elsewhere {
+        revoked.add_serial(serial.clone());
+    }
     Ok(revoked)
+}
+
+/// Adds the certificates that the policy revokes to the directory's lists, which must bring them back
+/// after a loss.
+pub(super) fn follow(dir: &mut Directory, call: &Call, policy: &Policy) -> Result<(), String> {
+    let ca = dir.join(CA);
+    // A copy without the CA's key cannot sign a list.
+    if policy.revoked_certificates == 0 || !ca.join("ca-key.pem").exists() {
+        return Ok(());
+    }
+    // The cluster names its revoked certificates only as those that a list would revive.
+    let ledger = Ledger::read(&ca)?;
+    let empty = Revoked::new(&ledger).sign(&ca)?;
+    let compared = call.apply(dir, policy.edition, (&policy.permissions, Some(&empty)), &COMPARE);
+    let changes = compared.map_err(|error| error.why)?.changes;
+    let known = on_record(dir, &ledger)?;
+    let serials = changes.iter().filter_map(|line| revived_serial(line));
+    dir.revoked_elsewhere.extend(serials.filter(|serial| !known.has_serial(serial)));
+    if dir.revoked_elsewhere.is_empty() { Ok(()) } else { publish(dir, &ca, &[]).map(drop) }
 }
 
 /// Returns the step that revokes those of the superseded certificates that are still valid.
@@ -111,13 +135,12 @@ pub(super) fn last_step(dir: &Directory, superseded: &[Certificate], when: &str)
     text
 }
 
-/// Adds certificates, and further serial numbers, to the list of the CA in `ca` and to the nodes'
+/// Adds certificates to the list of the CA in `ca` and to the nodes'
 /// copies. Returns what to print.
 pub(super) fn publish(
     dir: &mut Directory,
     ca: &Path,
     certificates: &[Certificate],
-    serials: Vec<Vec<u8>>,
 ) -> Result<String, String> {
     let (mut revoked, mut text) = (Revoked::new(&Ledger::read(ca)?), String::new());
     // All copies count, so that the loss of one revives no certificate.
@@ -126,8 +149,8 @@ pub(super) fn publish(
         let others = revoked.merge(&node)?;
         copies.push((node.join(CRL), others, 0o640));
     }
-    for serial in serials {
-        revoked.add_serial(serial);
+    for serial in &dir.revoked_elsewhere {
+        revoked.add_serial(serial.clone());
     }
     for certificate in certificates {
         if revoked.contains(certificate) {

@@ -12,13 +12,13 @@ use crate::site::{NOT_APPLIED, Site};
 const OPERATOR: &str = "prod/clients/ops";
 
 /// Starts a cluster whose quarantine is short.
-fn start(nodes: usize) -> Site {
+pub(super) fn start(nodes: usize) -> Site {
     let home = tempfile::tempdir().expect("a directory");
     Site::start_with(home, nodes, "", "ttl-max-s = 5\nwal-segment-mib = 8\n")
 }
 
 /// Empties all nodes, and starts them with the files that they have, from `backup` if that is given.
-fn lose_all_disks(site: &mut Site, nodes: usize, backup: Option<&str>) {
+pub(super) fn lose_all_disks(site: &mut Site, nodes: usize, backup: Option<&str>) {
     for id in 1..=nodes {
         site.kill(id);
         fs::remove_dir_all(site.path(&format!("hosts/{}/data", site.node(id)))).expect("removed");
@@ -33,7 +33,7 @@ fn lose_all_disks(site: &mut Site, nodes: usize, backup: Option<&str>) {
     });
 }
 
-fn back_up(site: &Site, name: &str) {
+pub(super) fn back_up(site: &Site, name: &str) {
     site.operate(&format!("backup create {}", site.path(name).display()));
 }
 
