@@ -34,7 +34,7 @@ jobs:
       LEASEHOLD_CI_CACHE: /var/cache/leasehold-ci
       CARGO_INCREMENTAL: 0 # its files would not fit into the cache
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the linters and the upgrade tests read earlier releases
           persist-credentials: false
@@ -42,7 +42,7 @@ jobs:
         with:
           init-shell: none
       - run: .ci/toolchains /opt/toolchains && echo /opt/toolchains/bin >>"$GITHUB_PATH"
-      - uses: actions/cache@v5
+      - uses: actions/cache@v6
         with:
           path: |
             ${{ env.LEASEHOLD_CI_CACHE }}

@@ -23,7 +23,7 @@ jobs:
       CARGO_INCREMENTAL: 0
     # No cache: a release is built from its sources alone.
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the tests upgrade from earlier releases
           persist-credentials: false
@@ -34,7 +34,7 @@ jobs:
           init-shell: none
       - run: .ci/toolchains /opt/toolchains && echo /opt/toolchains/bin >>"$GITHUB_PATH"
       - run: .ci/release build
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: target/dist
@@ -48,10 +48,10 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v6
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: target/dist
@@ -66,14 +66,14 @@ jobs:
       id-token: write # signs the provenance
       attestations: write # stores it
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v6
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: target/dist
-      - uses: actions/attest-build-provenance@v3
+      - uses: actions/attest-build-provenance@v4
         with:
           subject-checksums: target/dist/SHA256SUMS
       - run: .ci/release draft "$GITHUB_REF_NAME"
