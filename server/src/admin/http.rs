@@ -83,14 +83,17 @@ async fn connection(shared: Arc<Shared>, stream: TcpStream) {
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(IDLE);
+    // A probe such as `nc -N` shuts its sending side, and still waits for the answer.
+    builder.half_close(true);
     // Probes drop their connections at any time.
     let _ = builder.serve_connection(TokioIo::new(stream), service).await;
 }
 
 fn respond(shared: &Shared, method: &Method, path: &str) -> Response<String> {
     let mut media = "text/plain; charset=utf-8";
-    let (status, text) = match path {
-        _ if !matches!(*method, Method::GET | Method::HEAD) => {
+    let (status, text) = match path.trim_end_matches('/') {
+        // HAProxy checks with `OPTIONS` unless it is told otherwise.
+        _ if !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) => {
             (StatusCode::METHOD_NOT_ALLOWED, String::new())
         }
         "/metrics" => {
@@ -99,14 +102,15 @@ fn respond(shared: &Shared, method: &Method, path: &str) -> Response<String> {
         }
         // A process whose executors make no progress is ended by the watchdog (`watchdog-ms`).
         "/livez" => (StatusCode::OK, "ok\n".to_owned()),
-        "/readyz" => readyz(shared),
+        // A load balancer that was given no path asks for `/` or `*`, and sends clients here after a 200.
+        "/readyz" | "" | "*" => readyz(shared),
         "/stopz" => stopz(shared),
         _ => (StatusCode::NOT_FOUND, String::new()),
     };
     let mut response = Response::new(text);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
     response
 }
 
@@ -152,7 +156,7 @@ fn stopz(shared: &Shared) -> (StatusCode, String) {
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
-    use std::net::TcpStream;
+    use std::net::{Shutdown, TcpStream};
 
     use super::*;
     use crate::admin::{Phase, ShardReport};
@@ -172,17 +176,72 @@ mod tests {
         (start(address, metrics.clone(), "/".into()).unwrap(), metrics)
     }
 
+    fn make_ready(metrics: &Metrics) {
+        metrics.health().enter(Phase::Running);
+        let leader = Some(NodeId(1));
+        let (begun, has_caught_up, votes) = (true, true, true);
+        let report = ShardReport { leader, begun, has_caught_up, votes, ..ShardReport::default() };
+        metrics.health().report(0, &report);
+    }
+
+    /// Sends these bytes, shuts the sending side, and returns the answer's status, if there is one.
+    fn status_of(address: SocketAddr, request: &str) -> Option<u16> {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).unwrap();
+        reply.split(' ').nth(1)?.parse().ok()
+    }
+
+    #[test]
+    fn the_checks_of_common_proxies_and_tools_learn_whether_the_node_is_ready() {
+        let checks = [
+            ("HAProxy's default", "OPTIONS / HTTP/1.0\r\n\r\n"),
+            ("HAProxy with a path", "OPTIONS /readyz HTTP/1.0\r\ncontent-length: 0\r\n\r\n"),
+            ("the whole server", "OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n"),
+            ("a load balancer without a path", "GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
+            ("only the head", "HEAD /readyz HTTP/1.1\r\nHost: x\r\n\r\n"),
+            ("HTTP/1.0 without a host", "GET /readyz HTTP/1.0\r\n\r\n"),
+            ("HTTP/1.1 without a host", "GET /readyz HTTP/1.1\r\n\r\n"),
+            ("lines from echo", "GET /readyz HTTP/1.0\n\n"),
+            ("a query", "GET /readyz?verbose=1 HTTP/1.1\r\nHost: x\r\n\r\n"),
+            ("a last slash", "GET /readyz/ HTTP/1.1\r\nHost: x\r\n\r\n"),
+            ("an absolute target", "GET http://x:7402/readyz HTTP/1.1\r\nHost: x\r\n\r\n"),
+            ("an absolute target without a path", "GET http://x:7402 HTTP/1.1\r\n\r\n"),
+            (
+                "an offer of HTTP/2",
+                "GET /readyz HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n",
+            ),
+        ];
+        let (address, metrics) = server();
+        for (name, request) in checks {
+            assert_eq!(status_of(address, request), Some(503), "{name}");
+        }
+        for (name, request) in checks {
+            // Readiness lasts only as long as reports come.
+            make_ready(&metrics);
+            assert_eq!(status_of(address, request), Some(200), "{name}");
+        }
+        assert_eq!(status_of(address, "POST /readyz HTTP/1.0\r\n\r\n"), Some(405));
+    }
+
+    /// The end of the input races with the answer, so one probe would prove little.
+    #[test]
+    fn every_probe_that_shuts_its_sending_side_is_answered() {
+        let (address, _metrics) = server();
+        for probe in 0..250 {
+            assert_eq!(status_of(address, "GET /livez HTTP/1.0\r\n\r\n"), Some(200), "{probe}");
+        }
+    }
+
     #[test]
     fn a_node_lives_from_the_start_and_is_ready_when_its_shards_are() {
         let (address, metrics) = server();
         assert!(ask(address, "/livez").starts_with("HTTP/1.1 200"));
         let reply = ask(address, "/readyz");
         assert!(reply.starts_with("HTTP/1.1 503") && reply.contains("starting"), "{reply}");
-        metrics.health().enter(Phase::Running);
-        let leader = Some(NodeId(1));
-        let (begun, has_caught_up, votes) = (true, true, true);
-        let report = ShardReport { leader, begun, has_caught_up, votes, ..ShardReport::default() };
-        metrics.health().report(0, &report);
+        make_ready(&metrics);
         let reply = ask(address, "/readyz");
         assert!(reply.starts_with("HTTP/1.1 200") && reply.ends_with("ready\n"), "{reply}");
         assert!(ask(address, "/metrics").contains("leasehold_build_info{version="));
