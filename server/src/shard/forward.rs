@@ -6,8 +6,9 @@
 //!
 //! The link to the leader has a limited number of places. A client gets a further one only while it has fewer
 //! than twice as many as are free. So some always remain for the clients that have few.
-//! Large requests could still fill the link, and delay this node's answers to heartbeats. So they also need room in
-//! a window of bytes. A refusal names the leader, to which the client can send them itself.
+//! Large requests could still fill the link, and delay this node's answers to heartbeats. So they wait here for room in
+//! a window of bytes, and the clients take turns. A refusal would cost the client a pause, even on a wide link.
+//! Other requests pass those that wait, as they could through another node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use super::byte_window::ByteWindow;
 use super::slot::{Recipient, Slot};
 use super::{Shard, is_urgent};
 use crate::admin::Counter;
+use crate::env::channels::{Mutex, Notify};
 use crate::env::{Clock, Env};
 use crate::raft::{Class, PeerError};
 use crate::reply::ReplyTo;
@@ -53,43 +55,58 @@ pub(super) struct Terms {
     client: Option<u64>,
 }
 
+/// The requests of one client that are not answered yet.
+struct OfClient {
+    count: usize,
+    /// Held by the only one of them that may stand in `LargeRequests::line`.
+    turn: Rc<Mutex<()>>,
+}
+
 /// Counts one forwarded request of a client until it is dropped.
 struct Place<'a> {
-    counts: &'a RefCell<BTreeMap<u64, usize>>,
+    clients: &'a RefCell<BTreeMap<u64, OfClient>>,
     client: Option<u64>,
 }
 
 impl<'a> Place<'a> {
-    fn take(counts: &'a RefCell<BTreeMap<u64, usize>>, client: Option<u64>) -> Self {
+    fn take(clients: &'a RefCell<BTreeMap<u64, OfClient>>, client: Option<u64>) -> Self {
         if let Some(client) = client {
-            *counts.borrow_mut().entry(client).or_default() += 1;
+            let first = || OfClient { count: 0, turn: Rc::new(Mutex::new(())) };
+            clients.borrow_mut().entry(client).or_insert_with(first).count += 1;
         }
-        Self { counts, client }
+        Self { clients, client }
     }
 
     /// Returns the number of the client's other requests.
     fn others(&self) -> usize {
-        self.client.map_or(0, |client| self.counts.borrow()[&client] - 1)
+        self.client.map_or(0, |client| self.clients.borrow()[&client].count - 1)
+    }
+
+    /// Returns the client's `turn`. This node's own requests have none.
+    fn turn(&self) -> Option<Rc<Mutex<()>>> {
+        self.client.map(|client| Rc::clone(&self.clients.borrow()[&client].turn))
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut counts = self.counts.borrow_mut();
-        if let Some(Entry::Occupied(mut count)) = self.client.map(|client| counts.entry(client)) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+        let mut clients = self.clients.borrow_mut();
+        if let Some(Entry::Occupied(mut own)) = self.client.map(|client| clients.entry(client)) {
+            own.get_mut().count -= 1;
+            if own.get().count == 0 {
+                own.remove();
             }
         }
     }
 }
 
 /// The large requests that a node has forwarded, and that are not answered yet.
-#[derive(Default)]
 struct LargeRequests {
     bytes: Cell<usize>,
     window: RefCell<ByteWindow>,
+    /// Held by the request that is the next to get room.
+    line: Mutex<()>,
+    ended: Notify,
 }
 
 /// Counts one of them until it is dropped.
@@ -98,28 +115,48 @@ struct LargeRequest<'a> {
     len: usize,
 }
 
-impl LargeRequests {
-    fn admit(&self, len: usize) -> Result<LargeRequest<'_>, PeerError> {
-        if self.bytes.get() >= self.window.borrow().size() {
-            return Err(PeerError::Busy);
+impl Default for LargeRequests {
+    fn default() -> Self {
+        Self {
+            bytes: Cell::new(0),
+            window: RefCell::default(),
+            line: Mutex::new(()),
+            ended: Notify::new(),
         }
+    }
+}
+
+impl LargeRequests {
+    /// Waits for room in the window.
+    async fn admit(&self, len: usize, clients_turn: &Mutex<()>) -> LargeRequest<'_> {
+        let _first_of_client = clients_turn.lock().await;
+        let _first_in_line = self.line.lock().await;
+        self.ended.until(|| self.bytes.get() < self.window.borrow().size()).await;
         self.bytes.update(|bytes| bytes + len);
-        Ok(LargeRequest { all: self, len })
+        LargeRequest { all: self, len }
     }
 }
 
 impl Drop for LargeRequest<'_> {
     fn drop(&mut self) {
         self.all.bytes.update(|bytes| bytes - self.len);
+        self.all.ended.notify_all();
     }
 }
 
 /// The requests that this node has forwarded, and that are not answered yet.
 #[derive(Default)]
 pub(super) struct Forwarded {
-    /// Their number for each client.
-    by_client: RefCell<BTreeMap<u64, usize>>,
+    by_client: RefCell<BTreeMap<u64, OfClient>>,
     large: LargeRequests,
+}
+
+/// How far a forwarded request has come.
+#[derive(Clone, Copy)]
+enum Stage {
+    Connecting,
+    WaitingForRoom,
+    Sent,
 }
 
 impl<E: Env> Shard<E> {
@@ -193,43 +230,17 @@ impl<E: Env> Shard<E> {
         &self,
         leader: NodeId,
         request: &Request,
-        Terms { edition, client }: Terms,
+        terms: Terms,
         timeout: Duration,
     ) -> Result<Reply, ErrorCode> {
         self.metrics.count(Counter::Forwarded);
-        let queued = Cell::new(false);
-        let asked = async {
-            let connection = self.peers.connection_to(leader, None, Class::Forward).await?;
-            let place = Place::take(&self.forwarded.by_client, client);
-            let has_its_share = place.others() >= 2 * connection.ordinary_places_left();
-            if has_its_share && !is_urgent(request) {
-                return Err(PeerError::Busy);
-            }
-            let (answer, large) = {
-                let mut body = match edition {
-                    0 => vec![request.kind()],
-                    _ => [&[EDITION_MARK][..], &edition.to_le_bytes(), &[request.kind()]].concat(),
-                };
-                request.encode_body(&mut body);
-                let is_large =
-                    body.len() > SMALL_LEN_MAX && client.is_some() && !is_urgent(request);
-                let large = is_large.then(|| self.forwarded.large.admit(body.len())).transpose()?;
-                let write = |out: &mut Vec<u8>| out.extend_from_slice(&body);
-                (self.peers.queue(&connection, peer::FORWARD, None, write)?, large)
-            };
-            queued.set(true);
-            let bytes = answer.await?;
-            if let Some(large) = large {
-                let (now, times) = (self.clock.now(), self.group.commit_times());
-                large.all.window.borrow_mut().committed(large.len, now, times.on_empty_links);
-            }
-            Ok(bytes)
-        };
-        let asked = E::Rt::timeout(timeout, asked);
-        let answer = match E::Rt::select2(asked, self.is_given_up(leader)).await {
-            Select2::First(Ok(answer)) => answer,
+        let stage = Cell::new(Stage::Connecting);
+        let asked = E::Rt::timeout(timeout, self.exchange(leader, request, terms, &stage));
+        let answer = match (E::Rt::select2(asked, self.is_given_up(leader)).await, stage.get()) {
+            (Select2::First(Ok(answer)), _) => answer,
             // A leader that fell silent may still have received the request.
-            _ if queued.get() => Err(PeerError::TimedOut),
+            (_, Stage::Sent) => Err(PeerError::TimedOut),
+            (Select2::First(Err(_)), Stage::WaitingForRoom) => Err(PeerError::Busy),
             _ => return Err(ErrorCode::NO_QUORUM),
         };
         match answer {
@@ -242,6 +253,46 @@ impl<E: Env> Shard<E> {
             Err(error) if error.not_sent() => Err(ErrorCode::NO_QUORUM),
             Err(_) => Err(ErrorCode::OUTCOME_UNKNOWN),
         }
+    }
+
+    /// Sends a request once the link has room for it, and returns the leader's answer. Has no time limit.
+    async fn exchange(
+        &self,
+        leader: NodeId,
+        request: &Request,
+        Terms { edition, client }: Terms,
+        stage: &Cell<Stage>,
+    ) -> Result<Vec<u8>, PeerError> {
+        let mut connection = self.peers.connection_to(leader, None, Class::Forward).await?;
+        let place = Place::take(&self.forwarded.by_client, client);
+        let has_its_share = place.others() >= 2 * connection.ordinary_places_left();
+        if has_its_share && !is_urgent(request) {
+            return Err(PeerError::Busy);
+        }
+        let mut body = match edition {
+            0 => vec![request.kind()],
+            _ => [&[EDITION_MARK][..], &edition.to_le_bytes(), &[request.kind()]].concat(),
+        };
+        request.encode_body(&mut body);
+        let needs_room = body.len() > SMALL_LEN_MAX && !is_urgent(request);
+        let mut large = None;
+        if needs_room && let Some(turn) = place.turn() {
+            stage.set(Stage::WaitingForRoom);
+            large = Some(self.forwarded.large.admit(body.len(), &turn).await);
+            // The connection may have broken meanwhile.
+            stage.set(Stage::Connecting);
+            connection = self.peers.connection_to(leader, None, Class::Forward).await?;
+        }
+        let write = move |out: &mut Vec<u8>| out.extend(body);
+        let answer = self.peers.queue(&connection, peer::FORWARD, None, write)?;
+        stage.set(Stage::Sent);
+        let bytes = answer.await?;
+        if let Some(large) = large {
+            // The way to the leader and back takes about as long as its commit.
+            let on_empty_links = 2 * self.group.commit_times().on_empty_links;
+            large.all.window.borrow_mut().committed(large.len, self.clock.now(), on_empty_links);
+        }
+        Ok(bytes)
     }
 
     /// Resolves when this node knows of no leader with a majority; or when it knows of another

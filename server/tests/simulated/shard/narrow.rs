@@ -206,11 +206,77 @@ fn large_values_through_the_last_follower_cost_nobody_a_lock() {
             }
         };
         let watch = async {
-            let seen = service.beside_job(&acquire_with(0), 1, 1_500).await;
+            let seen = service.beside_job(&acquire_with(0), 1, 4_000).await;
             assert!(seen.slowest_renewal < RENEWAL_MAX, "{seen:?}");
         };
         SimRt::select2(flood, watch).await;
         assert!(job.served() > 0);
+    });
+}
+
+/// Returns how long 200 locks with values of 1 KB take through this node. None may be refused.
+async fn time_burst(service: &Service, node: u64) -> Duration {
+    const BURST: u64 = 200;
+    let job = Client::new(0, 3);
+    job.send(service, node, vec![acquire_with(1_000); BURST as usize]);
+    let took = service.time(|| job.answers() == BURST).await;
+    assert_eq!(job.served(), BURST, "a wide link costs no retries");
+    // These stand for the releases.
+    job.flood(service, node, BURST);
+    sleep_ms(500).await;
+    took
+}
+
+#[test]
+fn large_values_through_a_follower_cost_only_the_way_to_the_leader_on_wide_links() {
+    run(9, async {
+        let round_trip = Duration::from_millis(20);
+        let service = monitored(round_trip.as_millis() as u64).await;
+        let (leader, _) = service.cluster.leader().await;
+        let follower = leader % 3 + 1;
+        service.open(follower).await;
+        let at_leader = time_burst(&service, leader).await;
+        // The follower's window opens during its first burst, and each step goes to the leader and back.
+        let first = time_burst(&service, follower).await;
+        assert!(first < 2 * at_leader + round_trip, "{first:?} against {at_leader:?}");
+        for _ in 0..4 {
+            let later = time_burst(&service, follower).await;
+            assert!(later < at_leader + round_trip * 3 / 2, "{later:?} against {at_leader:?}");
+        }
+    });
+}
+
+#[test]
+fn a_large_value_passes_the_backlog_of_another_client_at_a_follower() {
+    run(10, async {
+        let service = monitored(1).await;
+        service.narrow_uplinks(10);
+        let follower = service.cluster.leader().await.0 % 3 + 1;
+        service.open(follower).await;
+        let (job, light) = (Client::new(0, 3), Client::new(0, 4));
+        job.send(&service, follower, vec![acquire_with(VALUE_LEN_MAX); 200]);
+        sleep_ms(1).await;
+        light.send(&service, follower, vec![acquire_with(VALUE_LEN_MAX)]);
+        until("the light client is served", || light.served() == 1).await;
+        assert!(job.served() < 20, "it came after {}", job.served());
+        until("the backlog is served", || job.served() == 200).await;
+    });
+}
+
+#[test]
+fn a_request_whose_time_ends_before_the_link_has_room_is_known_to_have_had_no_effect() {
+    run(11, async {
+        let service = monitored(1).await;
+        service.narrow_uplinks(10);
+        let follower = service.cluster.leader().await.0 % 3 + 1;
+        service.open(follower).await;
+        let job = Client::new(0, 3);
+        job.send(&service, follower, vec![acquire_with(VALUE_LEN_MAX); 200]);
+        let command = acquire_with(VALUE_LEN_MAX);
+        let hasty = CommandRequest { shard: SHARD, timeout_ms: 100, command };
+        job.ask(&service, follower, vec![Request::Command(hasty)]);
+        until("all are answered", || job.answers() == 201).await;
+        assert_eq!(job.refusals(), [ErrorCode::BUSY]);
     });
 }
 

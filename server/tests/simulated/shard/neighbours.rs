@@ -9,18 +9,21 @@ use super::*;
 
 const BACKLOG: u64 = 6_000;
 
+type Answered = (u64, Option<ErrorCode>);
+
 /// A client's connection.
 #[derive(Clone)]
 pub(super) struct Client {
     connection: Arc<Local>,
     label: String,
-    /// The ids of the answered requests in their order, and whether each was refused.
-    answered: Rc<RefCell<Vec<(u64, bool)>>>,
+    /// The ids of the answered requests in their order, each with its code if it was refused.
+    answered: Rc<RefCell<Vec<Answered>>>,
 }
 
 impl ReplySink for Client {
     fn reply(&self, id: u64, reply: &Reply) {
-        self.answered.borrow_mut().push((id, matches!(reply, Reply::Error(_))));
+        let refusal = if let Reply::Error(error) = reply { Some(error.code) } else { None };
+        self.answered.borrow_mut().push((id, refusal));
     }
 
     fn pass(&self) -> Option<Pass> {
@@ -66,7 +69,11 @@ impl Client {
     }
 
     pub(super) fn served(&self) -> u64 {
-        self.answered.borrow().iter().filter(|(_, is_refused)| !is_refused).count() as u64
+        self.answered.borrow().iter().filter(|(_, refusal)| refusal.is_none()).count() as u64
+    }
+
+    pub(super) fn refusals(&self) -> Vec<ErrorCode> {
+        self.answered.borrow().iter().filter_map(|(_, refusal)| *refusal).collect()
     }
 }
 
