@@ -115,8 +115,8 @@ pub struct Apply {
     pub is_dry_run: bool,
     /// Allows the proposal to make revoked credentials valid again.
     pub allows_revival: bool,
-    /// Always set: without it, a leader of 0.10.0 may refuse a first policy while a node is down.
-    pub assumes_upgraded: bool,
+    /// Has no meaning, and only keeps the layout.
+    pub reserved: bool,
     /// Filled in by the node to which the client is connected.
     pub author: Author,
 }

@@ -54,9 +54,6 @@ impl Problem {
     /// The kind of the note that no shard has switched to the rules of this release yet.
     pub const OLD_RULES: &str = "old_rules";
 
-    /// The kind of a note without meaning, which a node of 0.10.0 adds while it catches up.
-    pub const UNKNOWN_RULES: &str = "unknown_rules";
-
     /// Returns whether `nodes` differ from the other nodes in a setting. The kind is then `older_`,
     /// `newer_` or `different_`, followed by the setting's name.
     pub fn is_difference(&self) -> bool {

@@ -67,9 +67,6 @@ struct Apply {
     /// The caller is such a directory
     #[arg(long, hide = true)]
     from_directory: bool,
-    /// Has no effect
-    #[arg(long, hide = true)]
-    assume_upgraded: bool,
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {

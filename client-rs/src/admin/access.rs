@@ -124,11 +124,6 @@ impl ApplyPolicy {
         self
     }
 
-    /// Has no effect.
-    pub const fn assume_upgraded(self, _assumes: bool) -> Self {
-        self
-    }
-
     async fn run(mut self) -> Result<Applied, Error> {
         let bytes = codec::encode(&self.proposal);
         if bytes.len() > POLICY_LEN_MAX {
@@ -136,7 +131,6 @@ impl ApplyPolicy {
                 format!("the policy is larger than the limit of {} MiB", POLICY_LEN_MAX >> 20);
             return Err(Error::new(ErrorCode::POLICY_REFUSED, text));
         }
-        self.apply.assumes_upgraded = true;
         (self.apply.upload, self.apply.len) = (u64::from_le_bytes(random()?), bytes.len() as u32);
         for _ in 0..UPLOADS_MAX {
             self.upload(&bytes).await?;

@@ -21,7 +21,7 @@ pub const RECALL: u64 = u64::MAX - 1;
 /// little-endian `u64`, and then the request.
 pub const EDITION_MARK: u8 = 0;
 
-// 4. The version in a `NodeStatus` may end with a flag, as in `0.10.0+stuck`. Clients see it too.
+// 4. The version in a `NodeStatus` may end with a flag, as in `0.12.0+stuck`. Clients see it too.
 
 /// The flag of a node that cannot commit, or makes no progress.
 pub const STUCK: &str = "stuck";

@@ -96,7 +96,7 @@ impl Revoker {
     async fn apply(&self, edition: u64, permissions: String) {
         let bytes = codec::encode(&Proposal { permissions, revocation_lists: Vec::new() });
         let (upload, len, replaces) = (edition, bytes.len() as u32, Some(edition - 1));
-        let apply = Apply { upload, len, replaces, assumes_upgraded: true, ..Apply::default() };
+        let apply = Apply { upload, len, replaces, ..Apply::default() };
         loop {
             for (part, offset) in bytes.chunks(30_000).zip((0..).step_by(30_000)) {
                 self.ask(&AccessAction::Upload { upload, offset, bytes: part.to_vec() }).await;

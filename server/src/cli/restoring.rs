@@ -105,7 +105,7 @@ pub(super) fn request(verb: &str, matches: &ArgMatches) -> Request {
 
 /// `leaseholdd bootstrap`.
 pub(super) fn bootstrap() -> Command {
-    Command::new("bootstrap").visible_alias("found")
+    Command::new("bootstrap").alias("found")
         .about("Let a majority of empty nodes start the next cluster; see docs/operate/restore.md")
         .before_help(
             "Run this on one empty node, and only if no volume can be mounted again: it ends the old cluster for \

@@ -5,7 +5,7 @@ use std::fs;
 use leasehold_harness::keys::Keys;
 
 use crate::listing::{LAST_RELEASE, Listing};
-use crate::run::{program, run, succeed};
+use crate::run::{program, succeed};
 
 /// Values that the help no longer lists: the command, the flag, today's name and the released one.
 const ALIASES: [[&str; 4]; 1] = [["leaseholdd init", "--storage", "persistent", "lasting"]];
@@ -26,10 +26,6 @@ fn subcommands_and_flags_remain() {
 fn add_command(listing: &mut Listing, command: &str) {
     let help = succeed(program(&format!("{command} -h")));
     let usage = help.lines().find(|line| line.starts_with("Usage:")).expect("a usage line");
-    // This flag is hidden. An unknown one would fail before the help.
-    if run(program(&format!("{command} --assume-upgraded -h"))).code == 0 {
-        add_flag(listing, command, "--assume-upgraded", usage);
-    }
     let (mut heading, mut position) = ("", 0);
     for line in help.lines() {
         if !line.starts_with("  ") {

@@ -1,6 +1,5 @@
 //! Values to which the protocol gives a meaning, in fields whose layout does not show that.
 
-use leasehold_protocol::health::Problem;
 use leasehold_protocol::reply::{FAST_FAILOVER, RESTORED};
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, CauseRequest};
 
@@ -15,6 +14,5 @@ fn special_values_keep_their_meaning() {
     listing.add("cause of a holder without a renewal", CAUSE_RAN_OUT);
     listing.add("cause of a holder with unfinished work", CAUSE_INTERRUPTED);
     listing.add("token that asks about a capacity", hex(&CauseRequest::OF_CAPACITY));
-    listing.add("health note of a node that does not know the level", Problem::UNKNOWN_RULES);
     listing.check("special-values");
 }

@@ -257,19 +257,6 @@ fn members_change_and_edits_survive() {
 }
 
 #[test]
-fn a_new_node_gets_no_first_start_from_an_earlier_directory() {
-    let site = Site::new("a b c");
-    let key = "first-start-file = '/etc/leasehold/first-start'\nsecret-file";
-    site.replace("nodes/a/config.toml", "\nsecret-file", &format!("\n{key}"));
-    fs::write(site.path("nodes/a/first-start"), "0\n").unwrap();
-    site.run("node add d");
-    for node in ["nodes/b", "nodes/d"] {
-        assert!(!site.read(&format!("{node}/config.toml")).contains("first-start"), "{node}");
-        assert!(!site.path(node).join("first-start").exists(), "{node}");
-    }
-}
-
-#[test]
 fn a_new_node_inherits_settings_or_the_operator_is_told() {
     let site = Site::new("10.0.0.1 10.0.0.2 10.0.0.3 --zones x,y,z");
     site.replace("nodes/10.0.0.1/config.toml", "0.0.0.0:", "10.0.0.1:");

@@ -34,9 +34,6 @@ pub(super) struct Call {
     /// Apply with the endpoints and credentials in the LEASEHOLD_ variables, not with those of `ops`
     #[arg(long)]
     from_env: bool,
-    /// Has no effect
-    #[arg(long, hide = true)]
-    assume_upgraded: bool,
 }
 
 /// One edition of the cluster's policy.

@@ -189,9 +189,7 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
         return Ok(());
     }
     let (node, _) = Namespace::read(dir)?;
-    // With this file of an earlier `init`, a pod of 0.10.0 would grant locks on an empty disk.
-    let mut files = entries(&node.dir);
-    files.retain(|file| !file.ends_with("first-start"));
+    let files = entries(&node.dir);
     let mut secrets = BTreeMap::from([("leasehold".to_owned(), secret("leasehold", &files)?)]);
     if dir.join(cert::GATEWAY).is_dir() {
         let files = [entries(&dir.join(cert::GATEWAY)), vec![dir.join(CA).join("ca.pem")]].concat();

@@ -15,9 +15,6 @@ use crate::config::{self, HostPort};
 /// This key opens one node in an emergency, so no other node inherits it.
 const RESCUE_TOKEN: &str = "rescue-token-file";
 
-/// This key of an earlier `init` has no effect, so no new node inherits it.
-const FIRST_START: &str = "first-start-file";
-
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) dir: PathBuf,
@@ -101,7 +98,7 @@ impl Node {
             let Some(name) = path.file_name().map(Path::new) else { continue };
             let is_new = !self.config.contains_key(key) && key == "tls-crl";
             if is_new
-                || !["tls-key", FIRST_START, RESCUE_TOKEN].contains(&key.as_str())
+                || !["tls-key", RESCUE_TOKEN].contains(&key.as_str())
                     && self.dir.join(name).is_file()
             {
                 files.insert(name.to_owned(), dir.read(&self.dir.join(name))?);
@@ -113,7 +110,6 @@ impl Node {
         if self.is_in_place() {
             keys.push(("data-dir", path_of(Path::new("data"))));
         }
-        keys.push((FIRST_START, None));
         let config = edit::lines(&config, |old| {
             let set = |text: String, (key, value)| edit::set(&text, None, key, value);
             keys.into_iter().try_fold(old.to_owned(), set)

@@ -235,8 +235,6 @@ fn implements_229() { fn is<T: Eq>() {} is::<leasehold::admin::NodeHealth>() }
 fn construct_230(_kind: String, _nodes: Vec<leasehold::ids::NodeId>, _degrades: bool, _text: String) -> leasehold::admin::Problem { leasehold::admin::Problem { kind: _kind, nodes: _nodes, degrades: _degrades, text: _text } }
 const _: &str = leasehold::admin::Problem::QUARANTINE;
 const _: &str = leasehold::admin::Problem::UNCONFIRMED;
-const _: &str = leasehold::admin::Problem::OLD_RULES;
-const _: &str = leasehold::admin::Problem::UNKNOWN_RULES;
 fn is_difference_235<'a>(a0: &'a leasehold::admin::Problem) -> bool { leasehold::admin::Problem::is_difference(a0) }
 fn implements_236() { fn is<T: Send>() {} is::<leasehold::admin::Problem>() }
 fn implements_237() { fn is<T: Sync>() {} is::<leasehold::admin::Problem>() }
@@ -512,7 +510,6 @@ fn revoking_506(a0: leasehold::admin::ApplyPolicy, a1: impl Into<Vec<u8>>) -> le
 const fn replacing_507(a0: leasehold::admin::ApplyPolicy, a1: u64) -> leasehold::admin::ApplyPolicy { leasehold::admin::ApplyPolicy::replacing(a0, a1) }
 const fn dry_run_508(a0: leasehold::admin::ApplyPolicy, a1: bool) -> leasehold::admin::ApplyPolicy { leasehold::admin::ApplyPolicy::dry_run(a0, a1) }
 const fn allow_revival_509(a0: leasehold::admin::ApplyPolicy, a1: bool) -> leasehold::admin::ApplyPolicy { leasehold::admin::ApplyPolicy::allow_revival(a0, a1) }
-const fn assume_upgraded_510(a0: leasehold::admin::ApplyPolicy, a1: bool) -> leasehold::admin::ApplyPolicy { leasehold::admin::ApplyPolicy::assume_upgraded(a0, a1) }
 fn implements_511() { fn is<T: Send>() {} is::<leasehold::admin::ApplyPolicy>() }
 fn implements_512() { fn is<T: Sync>() {} is::<leasehold::admin::ApplyPolicy>() }
 fn implements_513() { fn is<T: Unpin>() {} is::<leasehold::admin::ApplyPolicy>() }
