@@ -18,6 +18,8 @@ pub(super) const EPOCH_MS: u64 = 1_735_689_600_000;
 /// Difference between the clocks of machines, in milliseconds, up to which tokens rise from one
 /// restore to the next.
 pub(super) const CLOCKS_DIFFER_MS: u64 = 60_000;
+/// A lone clock that is slow by up to this many milliseconds, as in the wrong time zone, gives no head start.
+const CLOCK_SET_BACK_MS: u64 = 2 * 86_400_000;
 /// The highest token base: above it, too few tokens would remain to be of use.
 pub(super) const BASE_MAX: u64 = i64::MAX as u64 - 1;
 
@@ -37,10 +39,12 @@ pub fn token_base(wall_ms: u64, token_floor: u64) -> u64 {
     base_from(HEAD_START, wall_ms, token_floor)
 }
 
-/// Returns the value to which a running cluster raises its `counter`. One that an earlier release has created gets no
-/// head start unless it is ahead anyway. So that release can still restore any of its backups above all its tokens.
-pub fn least_counter(counter: u64, wall_ms: u64, token_floor: u64) -> u64 {
-    let is_ahead = counter > base_from(0, wall_ms.saturating_add(CLOCKS_DIFFER_MS), token_floor);
+/// Returns the value to which a running cluster raises its `counter` at the agreed time `wall_ms`. One that an earlier
+/// release has created gets no head start unless it is ahead anyway, so that this release can still restore any of its
+/// backups above all its tokens. A slow clock must not make it seem ahead, because an older copy of its data would
+/// then fall back by the head start. So the latest of the clocks judges that.
+pub fn least_counter(counter: u64, wall_ms: u64, latest_ms: u64, token_floor: u64) -> u64 {
+    let is_ahead = counter > base_from(0, latest_ms.saturating_add(CLOCK_SET_BACK_MS), token_floor);
     base_from(if is_ahead { HEAD_START } else { 0 }, wall_ms, token_floor)
 }
 
@@ -92,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_counter_stays_on_its_scale() {
-        let (born_ms, now_ms) = (EPOCH_MS + 1_000, EPOCH_MS + 500_000_000);
+        let (born_ms, now_ms) = (EPOCH_MS + 1_000, EPOCH_MS + 50_000_000_000);
         let [plain, now_plain] = [born_ms, now_ms].map(|wall_ms| wall_ms << TOKEN_RATE_BITS);
         for (case, counter, floor, least) in [
             ("created by this release", token_base(born_ms, 0), 0, token_base(now_ms, 0)),
@@ -106,8 +110,17 @@ mod tests {
                 token_base(now_ms, plain),
             ),
         ] {
-            assert_eq!(least_counter(counter, now_ms, floor), least, "{case}");
+            assert_eq!(least_counter(counter, now_ms, now_ms, floor), least, "{case}");
         }
+    }
+
+    #[test]
+    fn a_slow_clock_gives_no_head_start() {
+        let now_ms = EPOCH_MS + 500 * 86_400_000;
+        let counter = now_ms << TOKEN_RATE_BITS;
+        let (by_a_year, by_a_day) = (now_ms - 365 * 86_400_000, now_ms - 86_400_000);
+        assert!(least_counter(counter, by_a_year, now_ms, 0) < counter, "beside a right one");
+        assert!(least_counter(counter, by_a_day, by_a_day, 0) < counter, "alone");
     }
 
     #[test]

@@ -65,24 +65,25 @@ impl<E: Env> Shard<E> {
             };
             // Boxed, because it is large and rare.
             let read = Box::pin(E::Rt::select2(self.read_clocks(), has_ended));
-            if let Select2::First(wall_ms) = read.await {
-                self.tokens.least.set(Some((leadership, self.least_token_at(wall_ms))));
+            if let Select2::First((wall_ms, latest_ms)) = read.await {
+                self.tokens.least.set(Some((leadership, self.least_token_at(wall_ms, latest_ms))));
             }
         }
     }
 
-    fn least_token_at(&self, wall_ms: u64) -> Token {
+    fn least_token_at(&self, wall_ms: u64, latest_ms: u64) -> Token {
         let (counter, floor) = (self.state.borrow().last_token().0, self.tokens.floor);
         // A cluster that has yet to grant its first key may follow any other, like a new one.
         let is_new = self.still_quarantined();
         Token(if is_new {
             token_base(wall_ms, floor)
         } else {
-            least_counter(counter, wall_ms, floor)
+            least_counter(counter, wall_ms, latest_ms, floor)
         })
     }
 
-    async fn read_clocks(&self) -> u64 {
+    /// Returns the agreed time, and the latest one that a voter has named.
+    async fn read_clocks(&self) -> (u64, u64) {
         let (me, members) = (self.peers.node(), self.group.membership());
         let others = members.nodes.keys().filter(|node| **node != me && members.votes(**node));
         let mut answers: FuturesUnordered<_> = others.map(|node| self.clock_of(*node)).collect();
@@ -94,15 +95,15 @@ impl<E: Env> Shard<E> {
                 clocks.insert(node, its_ms);
                 continue;
             };
-            let is_disputed =
-                clocks.values().any(|its_ms| *its_ms > wall_ms.saturating_add(CLOCKS_AGREE_MS));
+            let latest_ms = clocks.values().copied().fold(wall_ms, u64::max);
+            let is_disputed = latest_ms > wall_ms.saturating_add(CLOCKS_AGREE_MS);
             if is_disputed
                 && let Some(Some((node, its_ms))) = within::<E, _>(TIE_BREAK, answers.next()).await
             {
                 clocks.insert(node, its_ms);
                 continue;
             }
-            return wall_ms;
+            return (wall_ms, latest_ms);
         }
     }
 

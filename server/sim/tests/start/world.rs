@@ -165,7 +165,8 @@ impl World {
         }
         let is_new = Some(cluster.id) != self.owed.by;
         if (has_resumed || is_new) && self.rules != Rules::NoRaise {
-            cluster.token = cluster.token.max(least_counter(cluster.token, self.now_ms, 0));
+            cluster.token =
+                cluster.token.max(least_counter(cluster.token, self.now_ms, self.now_ms, 0));
         }
         let cluster = &self.clusters[index];
         let violations = [

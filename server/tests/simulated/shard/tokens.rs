@@ -32,7 +32,7 @@ impl Service {
         let lease = self.open(leader).await;
         let token = self.acquire(leader, lease, 1).await.token;
         self.outcome(leader, release(lease, 3, token)).await;
-        token.0.abs_diff(least_counter(token.0, SimClock.wall_ms(), 0))
+        token.0.abs_diff(least_counter(token.0, SimClock.wall_ms(), SimClock.wall_ms(), 0))
     }
 }
 
