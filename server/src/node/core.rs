@@ -309,7 +309,6 @@ impl<H: Host> Running<H> {
             route: Box::new(self.router.own_route()),
             peers: Rc::clone(peers),
             shards: record.shards,
-            is_restored: record.is_restored(),
             ancestors: self
                 .base
                 .founding

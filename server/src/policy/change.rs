@@ -225,7 +225,8 @@ impl<E: Env> PolicyService<E> {
         loop {
             E::doze(LOOK_EVERY).await;
             let (applied, own) = (self.applied_edition(), self.context.enforcer.policy());
-            if self.context.is_restored && own.edition > applied {
+            // After a restore, or a return to older data, a node's copy may be all that has the policy.
+            if own.edition > applied {
                 let (draft, editions) = (own.upload, (applied, own.edition));
                 let bytes = E::offload(move || own.encode()).await;
                 // It is tried again until the log has this edition.

@@ -30,6 +30,7 @@ use openraft::AsyncRuntime;
 use self::change::Uploads;
 pub use self::enforcer::Enforcer;
 pub use self::revise::revived_serial;
+pub use self::rights::dropped as dropped_rights;
 use crate::admin::{CoreHandle, Gauge};
 use crate::env::Env;
 use crate::env::channels::{Notify, Semaphore};
@@ -55,8 +56,6 @@ pub struct Context<E: Env> {
     pub peers: Rc<Peers<E>>,
     /// Number of shards.
     pub shards: u32,
-    /// Whether the cluster was restored, so that a node may have a policy that the log lacks.
-    pub is_restored: bool,
     /// See `Heritage::ancestors`.
     pub ancestors: Vec<(ClusterId, u64)>,
     /// Enforces the policy at this node.

@@ -45,6 +45,13 @@ impl fmt::Display for Entry<'_> {
     }
 }
 
+/// Returns the hashes of the entries that `next` drops.
+pub fn dropped(former: &Permissions, next: &Permissions) -> BTreeSet<[u8; 32]> {
+    let mut withdrawn = BTreeSet::new();
+    compare(former, next, &mut withdrawn);
+    withdrawn
+}
+
 /// Adds the entries that `next` drops to `withdrawn`, and takes out those that it has. Returns the
 /// rights that come back.
 ///
