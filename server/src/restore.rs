@@ -220,7 +220,7 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     let plan = store(config, &heritage, newest_policy, &old)?;
     print!("{}", report(&old, &plan, config));
     if wait_ms > 0 && request.longest_ttl.is_none() {
-        print!("{}", advice(&old));
+        print!("{ADVICE}");
     }
     match (old.policy.as_ref().map(|policy| policy.edition), policy) {
         _ if is_kept_newer => println!(
@@ -403,10 +403,6 @@ fn report(old: &Contents, plan: &RestorePlan, config: &Config) -> String {
     text
 }
 
-fn advice(old: &Contents) -> String {
-    let ttl_s = found_ttl_ms(old).div_ceil(1_000);
-    format!(
-        "  if you know the longest TTL that clients of the old cluster have used, restore again into \
-         an\n  empty directory with --longest-ttl TIME (the longest one found is {ttl_s} s)\n"
-    )
-}
+/// It names no time, because a backup lacks the sessions that were not open just then.
+const ADVICE: &str = "  if you know the longest TTL that clients of the old cluster have used, restore again into \
+                      an\n  empty directory with --longest-ttl TIME\n";

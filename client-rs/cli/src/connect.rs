@@ -59,7 +59,8 @@ pub(super) async fn connect_within(
 }
 
 fn no_answer(config: &Config) -> Error {
-    let text = format!("no node at {} has answered within --wait", config.endpoints().join(", "));
+    let text =
+        format!("no node at {} has admitted the client in time", config.endpoints().join(", "));
     Error::new(ErrorCode::UNREACHABLE, text)
 }
 

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use leasehold::Error;
 use leasehold::admin::Closure;
 use leasehold::error::ErrorCode;
+use leasehold_input::unopened::Note;
 use leasehold_protocol::ids::ClusterId;
 use serde_json::json;
 
@@ -46,9 +47,14 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         args.confirm
             .ask("A lock that a client of an earlier cluster holds can get a second holder.")?;
     }
+    // Or a later `leaseholdd open` would take the cluster after a loss for the first one. It opens nothing with a
+    // note that cannot be written, so a failure here needs no report.
+    let note = options.tls.directory().map(Note::in_directory);
+    let _ = note.as_ref().map(|note| note.bind(&id));
     let named = if is_named { cluster } else { ClusterId::UNKNOWN };
     let is_waiting = quarantine.wait_ms > 0;
     let was_waiting = is_waiting && client.admin().end_quarantine(named).await.map_err(explain)?;
+    let _ = note.as_ref().map(Note::spend);
     if options.json {
         say(&json!({ "ok": true, "ended": was_waiting }).to_string())?;
     } else if was_waiting {

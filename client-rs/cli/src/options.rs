@@ -82,6 +82,11 @@ pub(super) struct TlsOptions {
 }
 
 impl TlsOptions {
+    /// Returns the directory of the CA's file, which `init` shares with a client's credentials.
+    pub(super) fn directory(&self) -> Option<&std::path::Path> {
+        self.ca.as_deref()?.parent()
+    }
+
     pub(super) fn apply(&self, mut config: Config) -> Config {
         if let Some(ca) = &self.ca {
             config = config.ca(ca);

@@ -62,7 +62,7 @@ func Candidate(value []byte) LockOption {
 
 // MinHold keeps the key taken for at least d after the grant, 1 s to 24 h, even if the lock is
 // released earlier or this process dies. So a short job that several machines start at about the
-// same time runs once. The lock has d as its TTL.
+// same time runs once. Up to ten minutes, d is also the lock's TTL.
 func MinHold(d time.Duration) LockOption {
 	return LockOption{func(w *want) error {
 		if d < time.Second || d > 24*time.Hour {

@@ -19,3 +19,4 @@ pub mod show;
 pub mod text;
 #[cfg(feature = "toml")]
 pub mod toml;
+pub mod unopened;

@@ -4,8 +4,11 @@
 
 use toml::de::DeValue;
 
-use super::file::{NODE_PREFIX, SINCE_LINE, WITHDRAWN_LINE, hash, unix_time};
+use super::file::{NODE_PREFIX, SINCE_LINE, WITHDRAWN_LINE, WITHDRAWN_RIGHT_LINE, hash, unix_time};
 use super::identify::SPIFFE;
+
+/// However its keyword is misspelt, a revocation has a date or a hash, and so at least this many digits.
+const VALUE_DIGITS_MIN: usize = 6;
 
 /// What a comment means.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,6 +18,8 @@ pub(super) enum Comment<'a> {
     Since(&'a str, i64),
     /// The access token with this hash is refused.
     Withdrawn([u8; 32]),
+    /// An earlier file has granted the right with this hash.
+    WithdrawnRight([u8; 32]),
     /// It looks like a revocation, but its meaning would be a guess.
     Unreadable,
 }
@@ -31,12 +36,14 @@ impl<'a> Comment<'a> {
             Self::since(value)
         } else if is_keyword_of(WITHDRAWN_LINE) {
             hash(value).map(Self::Withdrawn)
+        } else if is_keyword_of(WITHDRAWN_RIGHT_LINE) {
+            hash(value).map(Self::WithdrawnRight)
         } else {
             None
         };
-        let has_keyword = is_keyword_of(SINCE_LINE) || is_keyword_of(WITHDRAWN_LINE);
-        // However its keyword is misspelt, a revocation has a time or a hash.
-        let has_value = words.contains(|letter: char| letter.is_ascii_digit());
+        let has_keyword =
+            [SINCE_LINE, WITHDRAWN_LINE, WITHDRAWN_RIGHT_LINE].into_iter().any(is_keyword_of);
+        let has_value = words.bytes().filter(u8::is_ascii_digit).count() >= VALUE_DIGITS_MIN;
         let is_marked = marks.split_whitespace().collect::<String>() == "#!";
         match revocation {
             Some(revocation) if is_marked => revocation,
@@ -121,6 +128,7 @@ mod tests {
         for line in [
             "#!!! Written by Ansible 2.19, do not edit",
             "#! Ask the platform team first",
+            "#! see ticket 123",
             "# Keep the #!withdrawn-token lines, 2 so far",
             "# certificates-since = 2026-01-31T12:00:00Z",
             "# certificates-since is set by `tenant revoke`",

@@ -30,6 +30,9 @@ pub const SINCE_LINE: &str = "#!certificates-since ";
 /// Begins a line that continues with the hash of an access token, which is refused whichever section
 /// lists it. The absence of a hash would not tell an older file from a newer one.
 pub const WITHDRAWN_LINE: &str = "#!withdrawn-token ";
+/// Begins a line that continues with the hash of a right that an earlier file has granted (`policy::rights`). It refuses
+/// nothing, but shows after a loss which of two files is the older one.
+pub const WITHDRAWN_RIGHT_LINE: &str = "#!withdrawn-right ";
 /// In a `SINCE_LINE`, begins the id of a node. No identity can have such a name.
 pub const NODE_PREFIX: &str = "node/";
 const ADMIN: &str = "admin";
@@ -59,9 +62,20 @@ pub struct Revoked {
     pub since: BTreeMap<String, i64>,
     /// The hashes of withdrawn access tokens.
     pub tokens: BTreeSet<[u8; 32]>,
+    /// The hashes of rights that were withdrawn at some time.
+    pub rights: BTreeSet<[u8; 32]>,
 }
 
 impl Revoked {
+    /// Adds all that `further` revokes.
+    pub fn join(&mut self, further: &Self) {
+        self.tokens.extend(&further.tokens);
+        self.rights.extend(&further.rights);
+        for (name, time) in &further.since {
+            self.add_since(name, *time);
+        }
+    }
+
     /// Refuses this name's certificates from before `time` too.
     pub fn add_since(&mut self, name: &str, time: i64) {
         let latest = self.since.entry(name.to_owned()).or_insert(time);
@@ -105,10 +119,7 @@ impl Permissions {
     #[must_use]
     pub fn revoking(&self, further: &Revoked) -> Self {
         let mut revoked = self.revoked.clone();
-        revoked.tokens.extend(&further.tokens);
-        for (name, time) in &further.since {
-            revoked.add_since(name, *time);
-        }
+        revoked.join(further);
         let mut identities = self.identities.clone();
         for (name, identity) in &mut identities {
             let certificates_since = revoked.since.get(&**name).copied();
@@ -252,6 +263,7 @@ impl<'a> Reader<'a> {
                 Comment::Prose => {}
                 Comment::Since(name, time) => self.revoked.add_since(name, time),
                 Comment::Withdrawn(hash) => _ = self.revoked.tokens.insert(hash),
+                Comment::WithdrawnRight(hash) => _ = self.revoked.rights.insert(hash),
                 Comment::Unreadable => unreadable.push(at),
             }
         }

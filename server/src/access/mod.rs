@@ -35,7 +35,8 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
 pub use self::file::{
-    NODE_PREFIX, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE, parse, parse_accepted,
+    NODE_PREFIX, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE, WITHDRAWN_RIGHT_LINE, parse,
+    parse_accepted,
 };
 pub use self::grants::{Identity, Pattern, Right};
 pub use self::identify::{Credential, Remote};

@@ -3,14 +3,13 @@
 //! ```text
 //! DIR/ca/            the CA, its key, its ledger and its revocation list
 //! DIR/nodes/HOST/    what belongs into /etc/leasehold on that host
-//! DIR/clients/NAME/  a client's credentials, and `env`, which tells a shell about them
+//! DIR/clients/NAME/  a client's credentials, and `env`, which tells a shell about them; `ops` also has the note for `open`
 //! DIR/cluster.env    the variables that every client's `env` begins with
 //! DIR/gateway/       the gateways' certificate, on request
 //! DIR/kubernetes/    the Secrets and the chart's values, on request
 //! DIR/removed/ID/    the files of a node that was removed
 //! DIR/last-node-id   the highest id so far, once the members have changed
 //! DIR/policy-*       the cluster and the edition of its policy that the permissions in DIR are based on
-//! DIR/unopened       the note that lets `open` open one cluster
 //! DIR/replaced/      the permissions that commands have overwritten
 //! ```
 
@@ -192,7 +191,6 @@ impl Init {
              export LEASEHOLD_ENDPOINTS LEASEHOLD_CLUSTER\n"
         );
         cert::write_new(&dir.join(CLUSTER_ENV), &variables, 0o644)?;
-        open::write_note(dir)?;
         let mut clients = Directory::lock(dir)?;
         let mut permissions = client::create(&mut clients, OPERATOR, Credential::Certificate)?;
         permissions += client::OPERATOR_RIGHTS;
@@ -201,6 +199,8 @@ impl Init {
                 &client::create_tenant(&mut clients, tenant, Credential::new(self.token))?;
         }
         clients.commit()?;
+        let note = open::note(&clients);
+        note.create().map_err(at(note.path()))?;
         let mut lines = nodes::write(dir, hosts, self, &permissions)?;
         let of_client = |name: &str, whose| (dir.join(CLIENTS).join(name).join("env"), whose);
         lines.push(of_client(OPERATOR, "source it to use the cluster as its operator".to_owned()));
@@ -221,10 +221,10 @@ impl Init {
             let install = namespace.helm(&clients, "install", "--set image=YOUR_IMAGE --wait");
             return Ok(format!(
                 "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}\
-                 open it, by hand and only this once; this prints the command, with the cluster's id:\n{}",
+                 open it:\n{}",
                 dir.display(),
                 namespace.secrets(&clients, "create --save-config"),
-                namespace.leasehold("end-quarantine --timeout 4m")
+                namespace.steps_to_open(&clients)
             ));
         }
         lines.push((dir.join(CA), "keep it off the nodes: it signs new certificates".to_owned()));

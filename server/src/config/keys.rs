@@ -461,7 +461,7 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Text,
         placeholder: "VERSION",
-        fallback: Fallback::Unset("the newest rules that all members know"),
+        fallback: Fallback::Unset("none"),
         unit: "",
         range: "a release from 0.7.0 to 0.11.0",
         summary: "Keep the cluster able to return to this release",

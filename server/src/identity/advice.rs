@@ -18,7 +18,7 @@ impl fmt::Display for QuarantineAdvice {
             Some(Closure::Empty) => write!(
                 f,
                 "the cluster has started on empty disks, and grants nothing until an operator opens it. If it is \
-                 a new installation, run `leaseholdd open --dir DIR`, or without a directory from `init`, `leasehold end-quarantine`. \
+                 a new installation, run `leaseholdd open --dir DIR`, or without a directory from `init`, `leasehold end-quarantine CLUSTER_ID`. \
                  Otherwise check that the volumes are mounted. \
                  If the data is lost, restore a backup, or {REOPEN}"
             ),

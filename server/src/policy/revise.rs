@@ -81,7 +81,11 @@ impl Change {
         let mut difference = Difference::default();
         let removed_identities = self.compare_identities(&former, &next, &mut difference);
         let mut withdrawn = self.compare_tokens(&former, &next, &mut difference);
+        // After a loss, only the lines remember. A file that has the line itself has granted the right anew.
+        let (known_before, known) = (&former.revoked().rights, &next.revoked().rights);
+        withdrawn.extend(known_before.difference(known));
         difference.returning_rights = rights::compare(&former, &next, &mut withdrawn);
+        withdrawn.extend(known);
         let policy = Policy {
             edition: self.base.edition + 1,
             upload: self.apply.upload,

@@ -113,8 +113,8 @@ fn assert_same(path: &str, then: &Value, now: &Value) {
                 match name.as_str() {
                     // Nodes report where they listen now.
                     "peer_addr" | "client_addr" => {}
-                    // The switch to later rules takes one.
-                    "revision" if number(now) == number(then) + 1 => {}
+                    // Each switch to later rules takes one.
+                    "revision" if (1..=2).contains(&number(now).wrapping_sub(number(then))) => {}
                     "remaining_ms" => {
                         let is_kept = number(now) + ELAPSED_MS_MAX >= number(then);
                         assert!(is_kept, "{path} was {then}, and is {now}");

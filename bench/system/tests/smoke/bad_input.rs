@@ -286,7 +286,8 @@ fn leases(client: &mut Client) {
 #[test]
 fn several_keys_of_two_shards_are_told_apart() {
     let _slot = process::beside_others();
-    let spec = Spec { nodes: 1, shards: 2, ..Spec::default() };
+    // Under the old rules, all shards begin with the same token. Otherwise two are equal only by chance.
+    let spec = Spec { nodes: 1, shards: 2, ..Spec::default() }.flag("rollback-to", "0.11.0");
     let cluster = Cluster::start(spec).expect("a node");
     let mut pipe = Pipe::start(&cluster, &[1]);
     let [(first, one), (second, other)] = [0, 1].map(|shard| {

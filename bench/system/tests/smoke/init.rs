@@ -59,13 +59,14 @@ pub(crate) fn client(shell: &str, dir: &Path, line: &str) -> (i32, String) {
     ended(command)
 }
 
+/// Leaves out the note for `open`, which any command that reaches a cluster may change.
 pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = fs::read_dir(dir).expect("readable").map(|entry| entry.expect("readable").path());
     let of_entry = |path: PathBuf| match fs::read(&path) {
         Ok(bytes) => BTreeMap::from([(path, bytes)]),
         Err(_) => files(&path),
     };
-    entries.flat_map(of_entry).collect()
+    entries.filter(|path| !path.ends_with("unopened")).flat_map(of_entry).collect()
 }
 
 #[test]
@@ -83,8 +84,8 @@ fn a_cluster_runs_from_its_files_and_keeps_its_tenants_apart() {
         Process::spawn(node).expect("it starts")
     });
     let clients = home.join("prod/clients");
-    let open = steps.lines().find_map(|line| line.strip_prefix("  leasehold ")).expect("a step");
-    until(open, || client("bash", &clients.join("ops"), open).0 == 0);
+    let open = steps.lines().find_map(|line| line.strip_prefix("  leaseholdd ")).expect("a step");
+    succeeds(connected(home, open));
     let status = || client("bash", &clients.join("ops"), "status --wait-healthy --timeout 1m");
     until("the cluster is healthy", || status().1.starts_with("3 of 3 nodes healthy"));
 

@@ -81,11 +81,35 @@ fn a_copy_of_the_directory_opens_the_cluster_that_the_operator_names() {
     let (_, named) = said.split_once("by hand: `leaseholdd ").expect(&said);
     let line = named.trim_end().trim_end_matches('`');
     assert_has(&site.run(line), "from now on");
-    // The original learns that it is in use.
+    // The original was renamed, so the copy could not tell it.
     assert_has(&site.run("open --dir prod"), "already");
 
     lose_data(&mut site, None);
     assert_has(&site.exits(line, NOT_APPLIED), "cannot be ended");
+    assert_opens_nothing(&site, "prod", "has had a cluster before");
+}
+
+#[test]
+fn the_directory_opens_no_successor_of_a_cluster_that_was_opened_by_hand() {
+    let _slot = beside_others();
+    let mut site = closed_site();
+    let (_, refusal) = site.ask(OPERATOR, "end-quarantine");
+    let (_, named) = refusal.split_once("by hand: leasehold ").expect(&refusal);
+    assert_has(&site.operate(named.trim_end()), "from now on");
+    lose_data(&mut site, None);
+    assert_opens_nothing(&site, "prod", "has had a cluster before");
+}
+
+#[test]
+fn any_command_shows_the_directory_which_cluster_is_its_first() {
+    let _slot = beside_others();
+    let mut site = closed_site();
+    site.copy("prod", "copy");
+    let said = site.exits("open --dir copy", NOT_APPLIED);
+    let (_, named) = said.split_once("by hand: `leaseholdd ").expect(&said);
+    site.run(named.trim_end().trim_end_matches('`'));
+    site.run("tenant add web --dir prod");
+    lose_data(&mut site, None);
     assert_opens_nothing(&site, "prod", "has had a cluster before");
 }
 

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::directory::Directory;
 use super::node::Node;
-use super::{CA, CLIENTS, NODES, OPERATOR, at, policy};
+use super::{CA, CLIENTS, NODES, OPERATOR, at, open, policy};
 use crate::cli::Failure;
 use crate::cli::cert::{Certificate, Ledger};
 use crate::exit::Exit;
@@ -134,7 +134,10 @@ impl From<CallError> for Failure {
 
 impl Call {
     pub(super) fn fetch(&self, dir: &Directory) -> Result<Policy, CallError> {
-        self.run(dir, &["policy", "show", "--permissions"]).map_err(|mut error: CallError| {
+        let fetched = self.run(dir, &["policy", "show", "--permissions"]);
+        // A note that cannot be written opens nothing either.
+        let fetched = fetched.inspect(|it: &Policy| _ = open::note(dir).bind(&it.cluster_id));
+        fetched.map_err(|mut error: CallError| {
             if error.is_identity_refused() && policy::is_carried(dir) {
                 let _ = write!(
                     error.why,

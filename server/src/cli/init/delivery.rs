@@ -178,7 +178,11 @@ impl Delivery {
         };
         if let Some(Draft { policy, .. }) = self.draft() {
             let edited = edit::lines(&policy.permissions, &mut checked);
-            policy.permissions = edited.map_err(|why| format!("{POLICY}: {why}"))?;
+            let is_unreadable = revocations::parse(&policy.permissions).is_err();
+            let apply = dir.command("tenant apply --permissions FILE");
+            let remedy =
+                if is_unreadable { format!("; correct that with {apply}") } else { String::new() };
+            policy.permissions = edited.map_err(|why| format!("{POLICY}: {why}{remedy}"))?;
         }
         dir.copies(PERMISSIONS).iter().try_for_each(|file| dir.edit(file, &mut checked))
     }

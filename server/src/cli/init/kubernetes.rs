@@ -14,7 +14,7 @@ use super::client::{self, Credential};
 use super::directory::{Directory, entries};
 use super::node::Node;
 use super::nodes::{CONFIG_DIR, Host};
-use super::{CA, CLIENTS, Place, Storage, at};
+use super::{CA, CLIENTS, OPERATOR, Place, Storage, at};
 use crate::cli::{cert, hex};
 use crate::config::HostPort;
 
@@ -155,6 +155,18 @@ impl Namespace {
             self.upgrade(dir)
         };
         Ok([self.apply(dir), start, self.leasehold(&format!("{admit} --timeout 2m"))].concat())
+    }
+
+    /// Not through the pod of `ops`, which would leave the directory's note unspent.
+    pub(super) fn steps_to_open(&self, dir: &Directory) -> String {
+        let (forward, env) =
+            (self.kubectl("port-forward pod/leasehold-0 7400 &"), dir.join(CLIENTS).join(OPERATOR));
+        let (env, open) = (env.join("env"), dir.command("open --from-env --timeout 4m"));
+        format!(
+            "{forward}  . {} && export LEASEHOLD_ENDPOINTS=127.0.0.1:7400\n  {}\n",
+            env.display(),
+            open.trim_matches('`')
+        )
     }
 
     pub(super) fn roll_out(&self) -> String {

@@ -1,26 +1,21 @@
 //! `leaseholdd open`: opens a new installation, and may be repeated for ever.
 //!
-//! Empty nodes cannot tell a first start from the loss of all disks, but the directory can: `init` leaves a note in it,
-//! which is good for one cluster. A copy of the directory would have the note for ever, as when a pipeline checks it
-//! out for each run. So the note names its own file, and counts nowhere else.
+//! The note beside the operator's credentials decides whether a closed cluster is the directory's first
+//! (`leasehold_input::unopened`).
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Parser;
+use leasehold_input::unopened::{Found, Note};
 use serde::Deserialize;
 
-use super::call::Call;
+use super::call::{Call, CallError};
 use super::directory::Directory;
-use super::{Place, at, policy};
+use super::{CLIENTS, OPERATOR, Place, at};
 use crate::cli::Failure;
 use crate::identity::Installation;
 
-/// The note. Its first line identifies the file, and a second one the cluster that is being opened.
-const UNOPENED: &str = "unopened";
+const ALREADY: &str = "the cluster grants locks already\n";
 
 /// Open a new installation; on any later cluster of the directory, this opens nothing
 #[derive(Debug, Parser)]
@@ -48,29 +43,33 @@ struct Cluster {
     may_be_new: bool,
 }
 
+/// The answer of `leasehold end-quarantine`.
+#[derive(Deserialize)]
+struct Opened {
+    ended: bool,
+}
+
 impl Open {
     /// Opens the cluster if that is safe, and returns what to print.
     pub fn run(&self) -> Result<String, Failure> {
-        let mut dir = Directory::open(&self.place.dir)?;
-        let timeout = format!("--timeout={}ms", self.timeout.as_millis());
+        let dir = Directory::open(&self.place.dir)?;
+        let (note, timeout) = (note(&dir), format!("--timeout={}ms", self.timeout.as_millis()));
         let cluster: Cluster = self.call.run(&dir, &["end-quarantine", "--look", &timeout])?;
         let id = &cluster.cluster_id;
-        let is_unnamed_candidate = cluster.may_be_new && self.cluster.is_none();
-        if is_unnamed_candidate {
-            claim(&dir, id).map_err(|why| Failure::not_applied(refusal(&dir, id, &why)))?;
-        }
-        // Whatever comes of it, a cluster that is not waiting for this command shows that the directory is in use.
-        if !cluster.may_be_new {
-            forget_note(&mut dir)?;
-        }
+        // Before the opening, so that an interrupted command can be repeated for this cluster alone.
+        if cluster.may_be_new { note.bind(id) } else { note.spend() }.map_err(at(note.path()))?;
         if cluster.quarantine_ms == 0 {
-            return Ok("the cluster grants locks already\n".to_owned());
+            return Ok(ALREADY.to_owned());
+        }
+        if cluster.may_be_new && self.cluster.is_none() {
+            let vouched = installation(&note)?.vouches_for(id);
+            vouched.map_err(|why| Failure::not_applied(refusal(&dir, id, why)))?;
         }
         let named = self.cluster.as_ref().unwrap_or(id);
-        let said = self.call.relay(&dir, &["end-quarantine", "--yes", &timeout, "--", named]);
-        let said = said.map_err(Failure::not_applied)?;
-        forget_note(&mut dir)?;
-        Ok(said)
+        let opened = self.call.run(&dir, &["end-quarantine", "--yes", &timeout, named]);
+        let Opened { ended } = opened.map_err(|CallError { why, .. }| Failure::not_applied(why))?;
+        note.spend().map_err(at(note.path()))?;
+        Ok(if ended { "the cluster grants locks from now on\n" } else { ALREADY }.to_owned())
     }
 }
 
@@ -85,63 +84,14 @@ fn refusal(dir: &Directory, id: &str, why: &str) -> String {
     )
 }
 
-/// Leaves the note in a new directory.
-pub(super) fn write_note(root: &Path) -> Result<(), String> {
-    let path = root.join(UNOPENED);
-    let written = File::create_new(&path).and_then(|mut file| {
-        writeln!(file, "{}", identity_of(&file)?)?;
-        file.sync_all()
-    });
-    written.map_err(at(&path))
+pub(super) fn note(dir: &Directory) -> Note {
+    Note::in_directory(&dir.join(CLIENTS).join(OPERATOR))
 }
 
-/// Makes sure that the directory opens no further cluster.
-pub(super) fn forget_note(dir: &mut Directory) -> Result<(), String> {
-    match read_note(dir)? {
-        // A copy may be read-only, and its note counts for nothing.
-        Installation::Used | Installation::Copied => Ok(()),
-        Installation::Unopened | Installation::Opening(_) => {
-            dir.delete(dir.join(UNOPENED));
-            dir.commit()
-        }
-    }
-}
-
-/// Spends the note on this cluster, before that is opened. Fails with the reason why it cannot.
-fn claim(dir: &Directory, cluster_id: &str) -> Result<(), String> {
-    let has_had_another = policy::is_based_on_another(dir, cluster_id);
-    let installation = if has_had_another { Installation::Used } else { read_note(dir)? };
-    installation.vouches_for(cluster_id)?;
-    if installation != Installation::Unopened {
-        return Ok(());
-    }
-    // In place, because a new file would be a copy.
-    let path = dir.join(UNOPENED);
-    let written = File::options().append(true).open(&path).and_then(|mut file| {
-        writeln!(file, "{cluster_id}")?;
-        file.sync_all()
-    });
-    written.map_err(at(&path))
-}
-
-fn read_note(dir: &Directory) -> Result<Installation, String> {
-    let path = dir.join(UNOPENED);
-    let file = match File::open(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Installation::Used),
-        file => file.map_err(at(&path))?,
-    };
-    let (text, identity) = (dir.read(&path)?, identity_of(&file).map_err(at(&path))?);
-    let mut lines = text.lines();
-    if lines.next() != Some(&identity) {
-        return Ok(Installation::Copied);
-    }
-    Ok(lines.next().map_or(Installation::Unopened, |id| Installation::Opening(id.to_owned())))
-}
-
-/// Returns what a file keeps when it is renamed or gets another owner, and no copy of it has. An inode's number alone is
-/// reused when a directory is deleted and put back.
-fn identity_of(file: &File) -> io::Result<String> {
-    let metadata = file.metadata()?;
-    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    Ok(format!("inode {}, created {}", metadata.ino(), created.unwrap_or_default().as_nanos()))
+fn installation(note: &Note) -> Result<Installation, String> {
+    Ok(match note.read().map_err(at(note.path()))? {
+        Found::Nothing => Installation::Used,
+        Found::Copy => Installation::Copied,
+        Found::Original(cluster) => cluster.map_or(Installation::Unopened, Installation::Opening),
+    })
 }

@@ -14,9 +14,10 @@ use super::call::{Call, CallError, Policy};
 use super::client::{OPERATOR_RIGHTS, TOKEN_HASHES, tenant_rights};
 use super::directory::Directory;
 use super::{CA, OPERATOR, PERMISSIONS, Place, edit, reopen, revocations, revoke};
-use crate::access;
+use crate::access::{self, Revoked};
 use crate::cli::cert::{CRL, Ledger};
 use crate::cli::{Failure, hex, path_parser};
+use crate::policy::dropped_rights;
 
 /// The file with the edition that the directory is based on.
 const EDITION: &str = "policy-edition";
@@ -49,12 +50,13 @@ pub struct Apply {
 impl Apply {
     pub(super) fn run(&self) -> Result<String, Failure> {
         let mut dir = Directory::open(&self.place.dir)?;
-        let text = match &self.permissions {
-            None => common_permissions(&dir)?,
-            Some(file) if self.allow_revival => read(file)?,
-            Some(file) => with_own_revocations(&dir, &read(file)?)?,
-        };
+        let given = self.permissions.as_deref().map_or_else(|| common_permissions(&dir), read)?;
         let policy = self.call.fetch(&dir)?;
+        let text = if self.allow_revival {
+            given.clone()
+        } else {
+            with_withdrawals(&dir, &policy, &given)?
+        };
         let revival = if self.allow_revival { &["--allow-revival"][..] } else { &[] };
         let based_on = match self.replace {
             Some(edition) => edition,
@@ -82,7 +84,7 @@ impl Apply {
         if self.dry_run {
             return Ok(report);
         }
-        if self.permissions.is_some() {
+        if self.permissions.is_some() || text != given {
             set_permissions(&mut dir, &text);
         }
         set_basis(&mut dir, &policy, applied.edition);
@@ -196,11 +198,6 @@ pub(super) fn is_carried(dir: &Directory) -> bool {
     dir.join(EDITION).exists()
 }
 
-/// Whether the directory has got its policy from another cluster than this one.
-pub(super) fn is_based_on_another(dir: &Directory, cluster_id: &str) -> bool {
-    dir.read(&dir.join(CLUSTER)).is_ok_and(|cluster| !cluster.contains(cluster_id))
-}
-
 /// Whether the permissions have the form that `init` gives them, and nothing is revoked. Otherwise a
 /// cluster without a policy has got its changes of access as files.
 pub(super) fn is_as_init_wrote(dir: &Directory) -> Result<bool, String> {
@@ -221,9 +218,29 @@ pub(super) fn is_as_init_wrote(dir: &Directory) -> Result<bool, String> {
 
 /// Returns permissions that also revoke what any node's copy in the directory revokes.
 pub(super) fn with_own_revocations(dir: &Directory, text: &str) -> Result<String, String> {
+    revocations::join(text, &own_revocations(dir))
+}
+
+/// Returns permissions that also record the rights that they withdraw, so that the directory knows them after a loss.
+fn with_withdrawals(dir: &Directory, policy: &Policy, text: &str) -> Result<String, String> {
+    let former = match policy.edition {
+        0 => common_permissions(dir).unwrap_or_default(),
+        _ => policy.permissions.clone(),
+    };
+    let former = access::parse_accepted(&edit::line_feeds(&former)).unwrap_or_default();
+    let mut revoked = own_revocations(dir);
+    revoked.rights.extend(&former.revoked().rights);
+    revoked.rights.extend(dropped_rights(&former, &revocations::parse(text)?));
+    revocations::join(text, &revoked)
+}
+
+fn own_revocations(dir: &Directory) -> Revoked {
+    let mut all = Revoked::default();
     // A damaged copy must not prevent its own replacement.
-    let mut copies = dir.copies(PERMISSIONS).into_iter().flat_map(|copy| access::read(&copy));
-    copies.try_fold(text.to_owned(), |text, own| revocations::join(&text, own.revoked()))
+    for copy in dir.copies(PERMISSIONS).into_iter().flat_map(|copy| access::read(&copy)) {
+        all.join(copy.revoked());
+    }
+    all
 }
 
 /// Brings the directory's copy up to date, unless it has an unapplied change. Fails if it may have

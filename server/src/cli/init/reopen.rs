@@ -11,9 +11,10 @@ use super::call::{COMPARE, Call, CallError, Policy};
 use super::directory::Directory;
 use super::kubernetes::Namespace;
 use super::policy::{self, Newer};
-use super::{CA, PERMISSIONS, Place, revocations, revoke};
+use super::{CA, PERMISSIONS, Place, at, revocations, revoke};
 use crate::cli::Failure;
 use crate::cli::cert::CRL;
+use crate::policy::revived_serial;
 
 /// Bring back the access policy after a loss or a restore, and then open the cluster
 #[derive(Debug, Parser)]
@@ -44,7 +45,8 @@ impl Reopen {
         } else {
             self.bring_back(&mut dir, &policy)?
         };
-        super::open::forget_note(&mut dir)?;
+        let note = super::open::note(&dir);
+        note.spend().map_err(at(note.path()))?;
         let claims = self.claims();
         open(&dir, &self.call, &report, &claims.iter().map(String::as_str).collect::<Vec<_>>())
     }
@@ -65,7 +67,11 @@ impl Reopen {
     fn bring_back(&self, dir: &mut Directory, policy: &Policy) -> Result<String, Failure> {
         let permissions = match policy::newer(dir, policy)? {
             Newer::Policy => policy::with_own_revocations(dir, &policy.permissions)?,
-            Newer::Directory if policy.edition == 0 => policy::common_permissions(dir)?,
+            Newer::Directory if policy.edition == 0 => {
+                let own = policy::common_permissions(dir)?;
+                self.check_files_are_not_newer(dir, &own)?;
+                own
+            }
             newer @ (Newer::Directory | Newer::Unknown) => {
                 let enforced = revocations::parse(&policy.permissions)?;
                 let own = revocations::join(&policy::common_permissions(dir)?, enforced.revoked())?;
@@ -102,6 +108,15 @@ impl Reopen {
         self.check_agrees(dir, policy, own)
     }
 
+    /// Without a policy, only the nodes' files can show that the directory is an older copy.
+    fn check_files_are_not_newer(&self, dir: &Directory, own: &str) -> Result<(), CallError> {
+        self.call.check_returns_nothing(dir, own).map_err(|mut error| {
+            error.why += "\nrun this command on the newest copy of the directory. The options that confirm a \
+                          change are those of `leaseholdd tenant apply`";
+            error
+        })
+    }
+
     /// Only the operator can choose between permissions that have both changed.
     fn check_agrees(&self, dir: &Directory, policy: &Policy, own: &str) -> Result<(), CallError> {
         let compared = self.call.apply(dir, policy.edition, (own, None), &COMPARE)?;
@@ -130,10 +145,21 @@ impl Reopen {
         }
         let (own, crl) = (policy::common_permissions(dir)?, policy::list(dir)?);
         let mut lacking = self.call.apply(dir, 0, (&own, crl.as_deref()), &COMPARE)?.differences;
+        let revives_certificates = lacking.iter().any(|line| revived_serial(line).is_some());
         // Such a line is about a credential that only the directory accepts.
         lacking.retain(|line| !line.starts_with('+'));
         if lacking.is_empty() {
             return Ok("the directory knows of no access policy, and the nodes' files are as new as its own\n".to_owned());
+        }
+        let lacking = lacking.join("\n");
+        // Its files would take back what only the nodes know.
+        if revives_certificates || self.call.check_returns_nothing(dir, &own).is_err() {
+            let why = format!(
+                "the nodes have revocations that the directory lacks, so it may be an older copy; it would \
+                 also make these changes:\n{lacking}\nrun this command on the newest copy. If the nodes' files \
+                 are the newest, run `leasehold reopen --access-is-current`"
+            );
+            return Err(CallError::from(why).into());
         }
         let step = if let Some(namespace) = Namespace::of(dir) {
             format!("give the pods their files:\n{}{}", namespace.apply(dir), namespace.roll_out())
@@ -143,9 +169,8 @@ impl Reopen {
                 files.iter().map(|file| format!("  {}\n", file.display())).collect();
             format!("give each node its files, and reload it:\n{}", lines.concat())
         };
-        let lacking = lacking.join("\n");
         let why = format!(
-            "the nodes lack changes of the directory:\n{lacking}\n{step}then run this again"
+            "the nodes lack changes of the directory:\n{lacking}\nif it is the newest copy, {step}then run this again"
         );
         Err(CallError::from(why).into())
     }

@@ -3,9 +3,8 @@
 
 use std::fmt::Write as _;
 
-use super::client::TOKEN_HASHES;
 use super::edit;
-use crate::access::{self, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE};
+use crate::access::{self, Permissions, Revoked, SINCE_LINE, WITHDRAWN_LINE, WITHDRAWN_RIGHT_LINE};
 use crate::cli::{cert, hex};
 
 pub(super) fn parse(text: &str) -> Result<Permissions, String> {
@@ -26,7 +25,7 @@ pub(super) fn after_edit(edited: &str, old: &str) -> Result<String, String> {
 pub(super) fn join(text: &str, further: &Revoked) -> Result<String, String> {
     let own = parse(text)?;
     edit::lines(text, |text| {
-        let (mut text, mut lines) = (text.to_owned(), String::new());
+        let mut lines = String::new();
         for (name, time) in &further.since {
             if own.revoked().since.get(name) < Some(time) {
                 let _ = writeln!(lines, "{SINCE_LINE}{name} {}", cert::time_text(*time));
@@ -34,21 +33,13 @@ pub(super) fn join(text: &str, further: &Revoked) -> Result<String, String> {
         }
         for hash in further.tokens.difference(&own.revoked().tokens) {
             let _ = writeln!(lines, "{WITHDRAWN_LINE}{}", hex(hash));
-            // Nodes before 0.11.0 take that line for a comment.
-            if let Some(identity) = own.identity(&access::Credential::Token(*hash)) {
-                text = without_token(&text, &identity.name, &hex(hash))?;
-            }
+        }
+        for hash in further.rights.difference(&own.revoked().rights) {
+            let _ = writeln!(lines, "{WITHDRAWN_RIGHT_LINE}{}", hex(hash));
         }
         let gap = if lines.is_empty() || text.ends_with('\n') { "" } else { "\n" };
         Ok(format!("{text}{gap}{lines}"))
     })
-}
-
-fn without_token(text: &str, name: &str, hash: &str) -> Result<String, String> {
-    let table = edit::parse(text)?;
-    let mut hashes = edit::strings(table[name].get(TOKEN_HASHES));
-    hashes.retain(|other| !other.eq_ignore_ascii_case(hash));
-    edit::set(text, Some(name), TOKEN_HASHES, (!hashes.is_empty()).then(|| hashes.into()))
 }
 
 #[cfg(test)]
@@ -68,7 +59,6 @@ mod tests {
         let text = join(&old, newer.revoked()).unwrap();
         let joined = parse(&text).unwrap();
         assert_eq!(joined.tokens().map(|(hash, _)| hex(&hash)).collect::<Vec<_>>(), [kept]);
-        assert_eq!(text.matches(&leaked).count(), 1, "no section lists it: {text}");
         assert_eq!(joined.revoked().since, newer.revoked().since);
         assert!(joined.named("ci").unwrap().may_lock_something());
         assert_eq!(join(&text, newer.revoked()).unwrap(), text);

@@ -142,6 +142,69 @@ fn slow_the_policy_of_a_directory_loses_nothing_behind_its_back() {
 
 #[test]
 #[ignore = "slow"]
+fn slow_a_withdrawn_right_is_remembered_after_the_loss_of_all_disks() {
+    let _slot = beside_others();
+    let mut site = start(1);
+    site.run("tenant apply --dir prod");
+    fetch(&site, "narrow.toml", NARROW);
+    fetch(&site, "wide.toml", WIDE);
+    site.run("tenant apply --permissions wide.toml --dir prod");
+    site.copy("prod", "old");
+    site.run("tenant apply --permissions narrow.toml --dir prod");
+    assert_has(&site.run("tenant apply --permissions narrow.toml --dir prod"), "nothing changes");
+    let node = site.node(1);
+    site.copy(&format!("prod/{node}/permissions.toml"), &format!("hosts/{node}"));
+    lose_all_disks(&mut site, 1, None);
+    site.leaves_nothing("old", "reopen", NOT_APPLIED, "would come back (ci: lock deploy)");
+    site.run("reopen --dir prod");
+    let again = "tenant apply --permissions wide.toml";
+    site.leaves_nothing("prod", again, NOT_APPLIED, "would come back (ci: lock deploy)");
+
+    // A right that was granted again on purpose returns, although the node's file still lacks it.
+    site.run(&format!("{again} --replace 1 --dir prod"));
+    lose_all_disks(&mut site, 1, None);
+    site.run("reopen --dir prod");
+    assert!(may_deploy(&site));
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_reopen_does_not_advise_the_files_of_a_copy_that_lacks_a_revocation() {
+    let _slot = beside_others();
+    let mut site = start(1);
+    site.copy("prod", "old");
+    site.run("tenant add web --no-apply --dir prod");
+    site.run("cert revoke prod/clients/web/client.pem --no-apply --dir prod");
+    site.install(1, "prod", &["permissions.toml", "crl.pem"], "status_digest");
+    lose_all_disks(&mut site, 1, None);
+    let said = site.leaves_nothing("old", "reopen", NOT_APPLIED, "it may be an older copy");
+    assert!(!said.contains("give each node"), "{said}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_older_data_gets_the_newer_policy_of_keep_dir() {
+    let _slot = beside_others();
+    let home = tempfile::tempdir().unwrap();
+    let mut site = Site::start_with(home, 1, "", "keep-dir = \"keep\"\nwal-segment-mib = 8\n");
+    let data = format!("hosts/{}/data", site.node(1));
+    site.run("tenant add web --apply --dir prod");
+    site.kill(1);
+    site.copy(&data, "image");
+    site.revive(1);
+    until("it answers", || site.ask(OPERATOR, "policy show").0 == 0);
+    site.run("tenant revoke ci --dir prod");
+    site.kill(1);
+    fs::remove_dir_all(site.path(&data)).unwrap();
+    site.copy("image", &data);
+    site.revive(1);
+    until("the log has it", || site.ask(OPERATOR, "policy show").1.starts_with("edition 2"));
+    site.run("tenant revoke web --dir prod");
+    assert!(!site.admits("leaked") && !site.admits("prod/clients/web"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn slow_a_copy_from_before_an_earlier_loss_is_not_newer_for_its_higher_edition() {
     let _slot = beside_others();
     let mut site = start(1);
