@@ -156,7 +156,11 @@ fn failure_to_start(error: &leasehold::Error) -> Failure {
 /// Connects on a new thread, which ends if that fails.
 fn connect(config: Config, limit: Limit) -> Result<(leasehold::Client, Arc<Worker>), Failure> {
     let worker = Arc::new(start_worker(&config)?);
-    match leasehold::Client::connect_on(&worker, config, limit.0.unwrap_or(Duration::MAX)) {
+    match leasehold::Client::connect_on(
+        &worker,
+        config.told_of_failures(),
+        limit.0.unwrap_or(Duration::MAX),
+    ) {
         Ok(api) => Ok((api, worker)),
         Err(error) => {
             // The thread is not awaited: it may have been starved, and the limit has passed.

@@ -258,6 +258,11 @@ impl Guard {
         block_on(self.guard.release())
     }
 
+    /// Releases the lock without waiting: see `leasehold::Guard::finish`.
+    pub fn finish(self) {
+        self.guard.finish();
+    }
+
     /// Gives the lock up after its work was interrupted, without waiting. The key stays taken for the
     /// lock-delay, as it does after a loss.
     pub fn abandon(self) {

@@ -32,8 +32,10 @@ use crate::timer;
 use crate::users::Caller;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
 
-/// Pages of listings that are requested at a time. A lock's answer waits behind them, on the link and in the client.
-const PAGES_MAX: usize = 16;
+/// Pages of listings that are requested at a time. They leave most of the open calls to others.
+const PAGES_MAX: usize = 4096;
+/// No page is read ahead while this many are in flight. A lock's answer waits behind them, on the link and in the client.
+const PAGES_WITH_AHEAD_MAX: usize = 16;
 
 /// A client's thread that is later than this, at its start or at a deadline, counts as starved.
 const THREAD_LATE_MAX: Duration = Duration::from_millis(100);
@@ -401,20 +403,15 @@ impl ClientInner {
         self.worker.as_deref().map(Worker::id)
     }
 
-    /// Waits until a listing may ask for a page.
-    pub(crate) async fn room_for_page(&self) -> Result<SemaphorePermit<'_>, Failure> {
-        tokio::select! {
-            biased;
-            room = self.pages.acquire() => Ok(room.expect("nothing closes it")),
-            () = self.time_limit(self.config.timing().call) => {
-                Err(Failure::new(ErrorCode::BUSY, "this client's earlier listings still wait for the cluster"))
-            }
-        }
+    /// Waits until a listing may ask for a page. Each page before it is answered or fails within a call's time limit.
+    pub(crate) async fn room_for_page(&self) -> SemaphorePermit<'_> {
+        self.pages.acquire().await.expect("nothing closes it")
     }
 
-    /// Returns room for a page that a listing can do without, unless another page waits for it.
+    /// Returns room for a page that a listing can do without, if few are in flight.
     pub(crate) fn spare_room_for_page(&self) -> Option<SemaphorePermit<'_>> {
-        self.pages.try_acquire().ok()
+        let in_flight = PAGES_MAX - self.pages.available_permits();
+        (in_flight < PAGES_WITH_AHEAD_MAX).then(|| self.pages.try_acquire().ok())?
     }
 
     /// Resolves after `limit`, even if the client's own thread does not run.

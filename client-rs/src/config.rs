@@ -35,6 +35,7 @@ pub struct Config {
     pub(crate) endpoints: Vec<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) is_resuming: bool,
+    pub(crate) is_told_of_failures: bool,
     pub(crate) connect_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) call_timeout: Duration,
@@ -83,6 +84,7 @@ impl Config {
             endpoints: parse_endpoints(endpoints)?,
             cluster: None,
             is_resuming: false,
+            is_told_of_failures: false,
             connect_timeout: Duration::from_secs(1),
             attempt_timeout: Duration::from_secs(2),
             call_timeout: Duration::from_secs(10),
@@ -170,6 +172,15 @@ impl Config {
     #[must_use]
     pub fn cluster(mut self, name_or_id: impl Into<String>) -> Self {
         self.cluster = Some(name_or_id.into()).filter(|cluster| !cluster.is_empty());
+        self
+    }
+
+    /// For a client whose owner calls `abandon` after every failure, and knows its threads itself. A guard that is
+    /// dropped is then released like one that has finished. For the C library, the command line and the gateway.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn told_of_failures(mut self) -> Self {
+        self.is_told_of_failures = true;
         self
     }
 

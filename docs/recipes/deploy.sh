@@ -7,4 +7,5 @@
 set -eu
 service=$1 version=$2
 shift 2
-exec leasehold lock "deploy/$service" --value "$version" --wait 1h -- "$@"
+exec leasehold lock "deploy/$service" --value "$version" --wait 1h \
+    --signal-command-only --leave-daemons -- "$@"

@@ -1,54 +1,26 @@
 """The inside of an `async with`, which is cancelled when its lock is lost.
 
-Only a task can be cancelled. So a block must stay with the task that has entered it.
+Only a task can be cancelled. So a block that outlives the task that has entered it is refused.
 """
 
 import asyncio
-import inspect
-from types import FrameType
+from collections.abc import Callable
 from typing import Any
 
-# These enter a block on behalf of their caller, or leave it.
-_GO_BETWEENS = ("__aenter__", "enter_async_context")
-_CONTEXT_MANAGERS = ("__aenter__", "__aexit__")
 
-_IN_GENERATOR = """is inside an asynchronous generator, where a loss could not stop the work. \
-Put it around the loop that reads the generator, or into a coroutine that the generator awaits:
-
-    async with client.lock(key):
-        async for item in items():
-            ...
-"""
-_IN_OTHER_TASK = """is entered by a task that ends before the block does, as under asyncio.wait_for \
-or gather, so a loss could not stop the work. Enter it in the task that does the work:
-
-    async with client.lock(key, wait=seconds):
-        ...
-"""
-_DURING_SETUP = "If a context manager locks only during its setup, move that block into a coroutine."
-
-
-def check_entry(key: str, entering: FrameType | None) -> None:
-    """Raises RuntimeError if the callers of this frame of `__aenter__` would take the block elsewhere."""
+def check_entry(key: str, entering: Callable[..., object]) -> None:
+    """Raises RuntimeError if the present task consists of `entering` alone, and so ends as the block begins."""
     task = asyncio.current_task()
-    root = getattr(task and task.get_coro(), "cr_frame", None)
-    frame = entering
-    while frame is not None and frame is not root:
-        frame = frame.f_back
-        if frame is None:
-            return
-        if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
-            # That of a context manager rests while its caller works inside the block.
-            if frame.f_back is None or frame.f_back.f_code.co_name not in _CONTEXT_MANAGERS:
-                raise _refusal(key, _IN_GENERATOR)
-        elif frame.f_code.co_name not in _GO_BETWEENS:
-            return
-    if frame is not None:
-        raise _refusal(key, _IN_OTHER_TASK)
+    if getattr(task and task.get_coro(), "cr_code", None) is entering.__code__:
+        raise _refusal(key)
 
 
-def _refusal(key: str, reason: str) -> RuntimeError:
-    return RuntimeError(f"`async with` for the lock {key!r} {reason}\n{_DURING_SETUP}")
+def _refusal(key: str) -> RuntimeError:
+    return RuntimeError(
+        f"`async with` for the lock {key!r} is entered by a task that ends before the block does, so a "
+        "loss could not stop the work. Enter it in the task that does the work, with `wait=` for a time "
+        "limit. To pass a lock between tasks, use `acquire_async` and `on_lost`."
+    )
 
 
 class Block:
@@ -72,9 +44,9 @@ class Block:
             self._was_cancelled = self._task.cancel()
 
     def check(self) -> None:
-        """Raises RuntimeError if the block has outlived its task, which `check_entry` cannot always foresee."""
+        """Raises RuntimeError if the block has outlived its task."""
         if self._task.done() and not self._task.cancelled():
-            raise _refusal(self._key, _IN_OTHER_TASK)
+            raise _refusal(self._key)
 
     def leave(self, error: BaseException | None) -> bool:
         """Returns whether the block has ended because its lock was lost."""

@@ -5,6 +5,8 @@ A thread waits for the answer in C, and an event loop waits for its event. Only 
 
 import asyncio
 import ctypes
+import math
+import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, cast
@@ -47,19 +49,22 @@ class Call[Result]:
 
     def wait(self, seconds: float | None = None) -> Result:
         """Sends the request, and returns its result."""
-        return _waiting.wait(lambda: self._wait(seconds)) if _waiting.is_green() else self._wait(seconds)
+        if _waiting.is_green():
+            return _waiting.wait(lambda: self._wait(seconds, hears_signals=False))
+        return self._wait(seconds, hears_signals=threading.current_thread() is threading.main_thread())
 
-    def _wait(self, seconds: float | None) -> Result:
+    def _wait(self, seconds: float | None, *, hears_signals: bool) -> Result:
+        whole_ms = _library.FOREVER if seconds is None else math.ceil(seconds * 1000)
         end = None if seconds is None else time.monotonic() + seconds
         try:
             self._begin(*self._arguments, 0, self._handle)
             while True:
                 try:
-                    return self._finish(self._take(_waiting.DEAF_MS))
+                    return self._finish(self._take(_waiting.DEAF_MS if hears_signals else whole_ms))
                 except Error as error:
                     if error.code != _PENDING:
                         raise
-                if end is not None and time.monotonic() > end:
+                if end is not None and (not hears_signals or time.monotonic() > end):
                     raise _unanswered(_DEADLINE)
         finally:
             _library.call_end(self._handle, None)

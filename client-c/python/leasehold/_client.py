@@ -7,6 +7,7 @@ import atexit
 import builtins
 import contextlib
 import ctypes
+import sys
 import time
 import weakref
 from collections.abc import Callable, Sequence
@@ -18,6 +19,7 @@ from . import _arguments, _library, _waiting
 from ._arguments import File, data, milliseconds, text
 from ._calls import Call, Reading
 from ._errors import Error
+from ._endings import is_failure
 from ._events import Dispatcher, Event
 from ._group import Group
 from ._keys import Key
@@ -26,6 +28,7 @@ from ._lock import Lock, Notices, ReleaseRequest, prepare_close
 from ._users import Closer
 from ._watch import Change, Leader, Stream, change_of, leader_of
 
+_CLOSE_SECONDS = 5
 # For how many seconds the end of the program waits for all clients that it has not closed.
 _EXIT_SECONDS = 2
 _PARTITIONS_MAX = 1024
@@ -149,7 +152,7 @@ class Client(_library.HasHandle):
             request in the queue has run out.
         shared: any number of processes, threads and tasks may hold the key at once, but nobody alone
         value: shown to those who look at the key, at most 4,096 bytes
-        lock_delay: if the lock is lost, nobody gets it for this many seconds, at most 60: for
+        lock_delay: after a loss or a failure, nobody gets it for this many seconds, at most 60: for
             resources that cannot check tokens
         min_hold: keeps the key taken for this many seconds after the grant, 1 to 86,400, even if the
             block ends sooner or the process dies: for jobs that must run once. It is the lock's TTL.
@@ -332,7 +335,7 @@ class Client(_library.HasHandle):
 
         return Stream(self._dispatcher, begin, start, change_of, _arguments.timeout(timeout))
 
-    def close(self, timeout: float = 5) -> None:
+    def close(self, timeout: float = _CLOSE_SECONDS) -> None:
         """Gives back all locks, and waits until the cluster has confirmed that.
 
         After `timeout` seconds it returns anyway; what was not confirmed is free when the `ttl` has
@@ -349,16 +352,19 @@ class Client(_library.HasHandle):
         _waiting.wait(lambda: _close(self._client, limit, closer))
         self._dispatcher.join()
 
-    async def close_async(self, timeout: float = 5) -> None:
+    async def close_async(self, timeout: float = _CLOSE_SECONDS) -> None:
         """Like `close`."""
-        closer = Closer.here()
+        await self._close_async(timeout, Closer.here())
+
+    async def _close_async(self, timeout: float, closer: Closer) -> None:
         await _waiting.wait_async(lambda: self._close(timeout, closer))
 
     async def __aenter__(self) -> Client:
         return self
 
     async def __aexit__(self, *_exception: object) -> None:
-        await self.close_async()
+        has_failed = any(isinstance(it, BaseException) and is_failure(it) for it in _exception)
+        await self._close_async(_CLOSE_SECONDS, Closer.here(has_failed=has_failed))
 
     def __enter__(self) -> Client:
         return self
@@ -369,7 +375,7 @@ class Client(_library.HasHandle):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self.close()
+        self._close(_CLOSE_SECONDS, Closer.here(has_failed=is_failure(error)))
 
     def _lock(
         self,
@@ -436,7 +442,9 @@ def _close_forgotten(client: int) -> None:
 
 @atexit.register
 def _close_all() -> None:
-    end, closer = time.monotonic() + _EXIT_SECONDS, Closer.here(is_exiting=True)
+    # An exception that has ended the program is still there.
+    closer = Closer.here(is_exiting=True, has_failed=hasattr(sys, "last_exc"))
+    end = time.monotonic() + _EXIT_SECONDS
     for client, dispatcher in _open.copy().items():
         _close(client, milliseconds("timeout", max(0, end - time.monotonic())), closer)
         dispatcher.join()

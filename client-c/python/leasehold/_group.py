@@ -9,9 +9,10 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 
 from . import _callbacks, _library
+from ._endings import end_after_threads, is_failure
 from ._errors import Error, LockLost, class_of
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
-from ._lock import abandon, check_handle, give_back, is_interruption
+from ._lock import abandon, check_handle, give_back
 from ._users import Users
 
 
@@ -23,11 +24,14 @@ class Partition(_library.HasHandle):
     key: the key of its lock
     """
 
-    def __init__(self, event: Event) -> None:
+    def __init__(self, dispatcher: Dispatcher, event: Event) -> None:
         self.number = event.partition
         self.token = event.token
         self.key = event.key.decode()
+        self._dispatcher = dispatcher
+        # 0 once it is given up after a failure.
         self._handle = event.source
+        self._users = Users(None, is_in_block=True)
         self._stopped = threading.Event()
         self._stopped_async: asyncio.Event | None = None
 
@@ -39,12 +43,15 @@ class Partition(_library.HasHandle):
     @property
     def remaining(self) -> float:
         """For how many seconds it is certainly this worker's, at most the grace; 0 if it is not."""
+        self._users.note_check(is_held=True)
         nanoseconds: int = _library.remaining_ns(self._handle)
+        self._users.note_check(is_held=nanoseconds > 0)
         return nanoseconds / 1e9
 
     def check(self) -> None:
         """Raises LockLost if it is no longer this worker's. The work may let that through."""
-        check_handle(self._handle)
+        if self.remaining == 0:
+            check_handle(self._handle)
 
     def progress(self) -> None:
         """Reports that the work is not stuck; see `progress_timeout` of `Client.group`."""
@@ -64,9 +71,14 @@ class Partition(_library.HasHandle):
         return self.stopping
 
     def abandon(self) -> None:
-        """Gives the partition up after its work was interrupted, so that the lock-delay follows."""
-        abandon(self._handle)
+        """Gives the partition up after its work has failed; see `Lock.abandon`."""
+        self._give_up(abandon)
+
+    def _give_up(self, end: Callable[[int], None]) -> None:
+        handle, self._handle = self._handle, 0
         self._stopped.set()
+        if handle:
+            end_after_threads(self._dispatcher, handle, self._users, end)
 
     def _stop(self) -> None:
         self._stopped.set()
@@ -87,8 +99,13 @@ def _restarting(partition: Partition, on_error: OnError | None) -> Iterator[None
         if on_error is None or isinstance(error, LockLost):
             raise
         _callbacks.call(on_error, partition, error)
-        with contextlib.suppress(Error):
-            _library.restart(partition._handle)
+        partition._give_up(_restart)
+
+
+def _restart(handle: int) -> None:
+    with contextlib.suppress(Error):
+        _library.restart(handle)
+    give_back(handle)  # A lost partition is not restarted.
 
 
 class Group(_library.HasHandle):
@@ -205,27 +222,29 @@ class Group(_library.HasHandle):
 
     @contextlib.contextmanager
     def _working(self, partition: Partition) -> Iterator[None]:
+        handle = partition._handle
         try:
-            self._dispatcher.held[partition._handle] = Users(None, is_in_block=True)
+            self._dispatcher.held[handle] = partition._users
             yield
         except BaseException as error:  # noqa: BLE001 (`run` raises it)
-            if is_interruption(error):
+            if is_failure(error):
                 partition.abandon()
             if not isinstance(error, (LockLost, asyncio.CancelledError)):
                 self._errors.append(error)
                 self.leave()
         finally:
-            self._release(partition._handle)
+            self._release(handle)
 
     def _release(self, handle: int) -> None:
-        self._partitions.pop(handle, None)
-        self._dispatcher.held.pop(handle, None)
-        give_back(handle)
+        partition = self._partitions.pop(handle, None)
+        if partition is not None and partition._handle:
+            self._dispatcher.held.pop(handle, None)
+            give_back(handle)
 
     def _take(self, event: Event) -> list[Partition]:
         """Handles an event, and returns the partition whose work must start, if any."""
         if event.kind == _library.PARTITION:
-            partition = self._partitions[event.source] = Partition(event)
+            partition = self._partitions[event.source] = Partition(self._dispatcher, event)
             return [partition]
         if event.kind in (_library.RELEASE_REQUESTED, _library.LOST):
             known = self._partitions.get(event.source)

@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import ctypes
 import functools
-import inspect
 import queue
 import threading
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from typing import Any, NamedTuple
 from . import _arguments, _callbacks, _library, _waiting
 from ._block import Block, check_entry
 from ._calls import Call
+from ._endings import end_after_threads, is_cancellation, is_failure
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._turns import Turn
@@ -72,9 +72,7 @@ class Lock(_library.HasHandle):
     """A lock, from `Client.lock`, `Client.permits` or `Client.lead`. Use it in a `with` block.
 
     key: its key
-    token: the fencing token, which rises with each grant of the key. Pass it to what the lock
-        protects: that must refuse tokens lower than the highest that it has seen.
-    floor: for shared locks, what such a resource must remember instead of the token.
+    floor: for shared locks, what a resource must remember instead of the token.
     at_risk: whether it is still held, but its renewal is overdue or its end is decided
 
     Each method that waits for the cluster has a twin for asyncio, whose name ends in `_async`.
@@ -96,7 +94,7 @@ class Lock(_library.HasHandle):
     ) -> None:
         notices.check(may_be_async=True)
         self.key = key.decode(errors="replace")
-        self.token = 0
+        self._token = 0
         self.floor = 0
         self.at_risk = False
         self._client = client  # A client that nothing refers to is closed.
@@ -111,7 +109,8 @@ class Lock(_library.HasHandle):
         self._is_acquired = False
         self._is_abandoned = False
         self._block: Block | None = None
-        self._users: Users | None = None
+        # Of the latest grant.
+        self._users = Users(None, is_in_block=False)
         # Wake the threads and tasks in `wait_wanted`.
         self._listeners: list[Callable[[], object]] = []
 
@@ -186,24 +185,42 @@ class Lock(_library.HasHandle):
                 await release.wait_async(_CONFIRMATION_MS / 1000)
 
     def abandon(self) -> None:
-        """Gives the lock up after its work was interrupted, so that its lock-delay follows.
+        """Gives the lock up after its work has failed, so that its lock-delay follows.
 
-        A `with` block does this itself if its task is cancelled or its greenlet is killed.
+        If another thread has checked the lock and may still run, the lock passes on only when that
+        thread has stopped, or after the `ttl`. A `with` block does all this itself after an exception.
         """
         with self._releasing(is_abandoned=True) as handle:
-            abandon(handle)
+            self._handle = ctypes.c_uint64()
+            end_after_threads(self._dispatcher, handle, self._users, abandon)
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which rises with each grant of the key.
+
+        Pass it to what the lock protects: that must refuse tokens lower than the highest that it has seen.
+        """
+        if self._is_acquired:
+            self._users.note_check(is_held=True)
+        return self._token
 
     @property
     def remaining(self) -> float:
         """For how many seconds the lock is held if it is not renewed again; 0 if it is lost."""
         self._note_use()
         nanoseconds: int = _library.remaining_ns(self._handle)
+        if nanoseconds == 0:
+            self._users.note_check(is_held=False)
         return nanoseconds / 1e9
 
     def check(self) -> None:
         """Raises LockLost if the lock is lost. Costs a few microseconds."""
         self._note_use()
-        check_handle(self._handle.value)
+        try:
+            check_handle(self._handle.value)
+        except LockLost:
+            self._users.note_check(is_held=False)
+            raise
 
     def progress(self) -> None:
         """Reports that the work is not stuck; see `progress_timeout` of `Client.lock`."""
@@ -286,12 +303,11 @@ class Lock(_library.HasHandle):
             with self._ending_block():
                 if not self._abandons(error):
                     self.release()
-        except Error:
-            if kind is None:
-                raise
+        except Error as loss:
+            _report(loss, error)
 
     async def __aenter__(self) -> Lock:
-        check_entry(self.key, inspect.currentframe())
+        check_entry(self.key, Lock.__aenter__)
         await self._acquire_async(blocks=1)
         self._block = Block(self.key)
         return self
@@ -306,18 +322,16 @@ class Lock(_library.HasHandle):
         was_cancelled = block is not None and block.leave(error)
         try:
             with self._ending_block():
-                if not self._abandons(None if was_cancelled else error):
+                if not self._abandons(error, may_wait=was_cancelled):
                     await self.release_async()
-        except Error:
-            if kind is None or was_cancelled:
-                raise
+        except Error as loss:
+            _report(loss, None if was_cancelled else error)
         if block is not None and kind is None:
             block.check()
 
     def _note_use(self) -> None:
-        users, block = self._users, self._block
-        if users is not None:
-            users.threads.add(threading.get_ident())
+        self._users.note_check(is_held=True)
+        block = self._block
         if block is not None:
             block.check()
 
@@ -332,10 +346,18 @@ class Lock(_library.HasHandle):
                 turn.blocks -= 1
                 turn.leave_if_done()
 
-    def _abandons(self, error: BaseException | None) -> bool:
-        """Abandons the lock if `error` has interrupted the block. Returns whether it is abandoned."""
-        if self._is_acquired and is_interruption(error):
-            self.abandon()
+    def _abandons(self, error: BaseException | None, *, may_wait: bool = False) -> bool:
+        """Abandons the lock unless a release would do. Returns whether it is abandoned; raises if it was lost."""
+        if not (self._is_acquired and is_failure(error)):
+            return self._is_abandoned
+        must_hurry = is_cancellation(error) and not may_wait
+        if must_hurry or self._options.lock_delay_ms > 0 or self._users.has_thread_in_step():
+            try:
+                check_handle(self._handle.value)
+                if self._handle.value in _outlasting:
+                    raise _lost(_library.error_of(_SESSION_CLOSED))
+            finally:
+                self.abandon()
         return self._is_abandoned
 
     @contextlib.contextmanager
@@ -448,8 +470,8 @@ class Lock(_library.HasHandle):
         # Before the check, so that a close either knows of this user or makes the check fail.
         self._users = Users(turn.task, is_in_block=turn.blocks > 0)
         self._dispatcher.held[self._handle.value] = self._users
-        self.check()
-        self.token = outcome.token
+        check_handle(self._handle.value)
+        self._token = outcome.token
         self.floor = _library.floor(self._handle)
         self._is_acquired, self._is_abandoned = True, False
         if self._notices.on_wanted is not None:
@@ -458,7 +480,6 @@ class Lock(_library.HasHandle):
     def _vacate(self, turn: Turn) -> None:
         """Makes this object free for another use."""
         self._is_acquired = self.at_risk = False
-        self._users = None
         self._dispatcher.held.pop(self._handle.value, None)
         self._wake_listeners()
         self._dispatcher.remove(self._options.user)
@@ -523,7 +544,7 @@ def prepare_close(dispatcher: Dispatcher, closer: Closer) -> None:
         if users.may_work_after(closer):
             _outlasting.add(handle)
             _library.outlast_close(handle)
-        elif users.is_in_block:
+        elif users.is_in_block or closer.has_failed:
             abandon(handle)
         else:
             give_back(handle)
@@ -548,10 +569,12 @@ def _end(handle: int, end: Callable[[], None]) -> None:
             end()
 
 
-def is_interruption(error: BaseException | None) -> bool:
-    """Whether work that ends with `error` has neither ended by itself nor in an orderly stop."""
-    orderly = (Exception, SystemExit, KeyboardInterrupt, GeneratorExit)
-    return error is not None and not isinstance(error, orderly)
+def _report(loss: Error, error: BaseException | None) -> None:
+    """Raises the loss, unless the block has an exception of its own, which then names it."""
+    if error is None or not is_failure(error):
+        raise loss
+    if not isinstance(error, LockLost):
+        error.add_note(f"The lock had been lost: {loss.text}")
 
 
 def _lost(error: Error) -> LockLost:

@@ -1,8 +1,10 @@
-"""Who relies on a granted lock. A close frees it only if nobody but its own caller does."""
+"""Who relies on a granted lock. Neither a close nor a failure frees it under anybody but its own caller."""
 
 import asyncio
 import contextlib
+import sys
 import threading
+from types import FrameType
 from typing import Any, NamedTuple
 
 
@@ -19,11 +21,23 @@ class Closer(NamedTuple):
     other_threads: frozenset[int | None]
     task: asyncio.Task[Any] | None
     is_exiting: bool
+    has_failed: bool
 
     @classmethod
-    def here(cls, *, is_exiting: bool = False) -> Closer:
-        living = frozenset(thread.ident for thread in threading.enumerate())
-        return cls(living - {threading.get_ident()}, current_task(), is_exiting)
+    def here(cls, *, is_exiting: bool = False, has_failed: bool = False) -> Closer:
+        return cls(_living_threads() - {threading.get_ident()}, current_task(), is_exiting, has_failed)
+
+
+def _living_threads() -> frozenset[int | None]:
+    return frozenset(thread.ident for thread in threading.enumerate())
+
+
+def _is_between_tasks(innermost: FrameType | None) -> bool:
+    """Whether a thread belongs to a ThreadPoolExecutor, as under `asyncio.to_thread`, and runs no task."""
+    if innermost is None:
+        return False
+    place = innermost.f_globals.get("__name__"), innermost.f_code.co_name
+    return place == ("concurrent.futures.thread", "_worker")
 
 
 class Users:
@@ -33,13 +47,29 @@ class Users:
     """
 
     def __init__(self, task: asyncio.Task[Any] | None, *, is_in_block: bool) -> None:
-        self.threads = {threading.get_ident()}
+        self._acquirer = threading.get_ident()
+        # The threads that may be in a step: their last check has succeeded.
+        self._in_step: set[int] = set()
         self.is_in_block = is_in_block
         self._task = task
 
+    def note_check(self, *, is_held: bool) -> None:
+        """Call it with True before a check, and with False if that has failed."""
+        (self._in_step.add if is_held else self._in_step.discard)(threading.get_ident())
+
+    def has_thread_in_step(self) -> bool:
+        """Whether another thread may still be in a step. One that is not is forgotten, and so is the caller."""
+        self._in_step.discard(threading.get_ident())
+        if self._in_step:
+            living, frames = _living_threads(), sys._current_frames()
+            for thread in self._in_step.copy():
+                if thread not in living or _is_between_tasks(frames.get(thread)):
+                    self._in_step.discard(thread)
+        return bool(self._in_step)
+
     def may_work_after(self, closer: Closer) -> bool:
         """Whether work may go on under the lock."""
-        if not closer.other_threads.isdisjoint(self.threads.copy()):
+        if not closer.other_threads.isdisjoint(self._in_step | {self._acquirer}):
             return True
         task = self._task
         has_other_task = task is not None and task is not closer.task and not task.done()

@@ -1,4 +1,4 @@
-"""Interrupted work is followed by the lock-delay. Work that ends by itself is not."""
+"""Only work that succeeds is not followed by the lock-delay."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ class Endings(unittest.IsolatedAsyncioTestCase):
             self.assertEqual((found.holders, found.delays), ([], count), key)
 
     def test_blocks(self):
-        for kind, delays in ((Interruption, 1), (OSError, 0), (SystemExit, 0), (KeyboardInterrupt, 0)):
+        for kind, delays in ((Interruption, 1), (OSError, 1), (SystemExit, 0), (KeyboardInterrupt, 1)):
             key = f"endings/{kind.__name__}"
             with contextlib.suppress(kind), connect() as client, client.lock(key, lock_delay=60):
                 raise kind

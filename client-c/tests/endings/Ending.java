@@ -1,18 +1,38 @@
 import java.io.IOException;
 import java.time.Duration;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
 import leasehold.Client;
 
 /** See tests/library/languages/handovers.rs. */
 final class Ending {
     private Ending() {}
 
-    public static void main(String[] arguments) throws InterruptedException {
+    public static void main(String[] arguments) throws InterruptedException, IOException {
         Duration ttl = Duration.ofMillis(Long.parseLong(arguments[2]));
         Duration delay = Duration.ofMillis(Long.parseLong(arguments[3]));
         String ending = arguments[4];
         Client client = Client.builder().address(arguments[0]).ttl(ttl).connect();
         var begun = new CountDownLatch(1);
+        if (ending.equals("Timeout")) {
+            try (var pool = Executors.newSingleThreadExecutor()) {
+                client.request(arguments[1]).lockDelay(delay).acquire().run(lock -> {
+                    var step = pool.submit(() -> {
+                        lock.check();
+                        begun.countDown();
+                        System.out.println("working");
+                        return System.in.read();
+                    });
+                    begun.await();
+                    step.get(1, TimeUnit.MILLISECONDS);
+                });
+            } catch (Exception e) {
+                // The test looks at the lock.
+            }
+            System.in.read();
+            return;
+        }
         var worker = new Thread(() -> {
             try {
                 client.request(arguments[1]).lockDelay(delay).acquire().run(lock -> {

@@ -34,12 +34,28 @@ async def cancelled(lock):
         await asyncio.sleep(600)
 
 
+async def timed_out(lock):
+    def checked_step():
+        lock.check()
+        step()
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(None) as limit, lock:
+            task = asyncio.ensure_future(asyncio.to_thread(checked_step))
+            await asyncio.to_thread(begun.wait)
+            limit.reschedule(0)
+            await task
+
+
 signal.signal(signal.SIGINT, signal.default_int_handler)
 connection = leasehold.connect(address, ttl=int(ttl_ms) / 1000)
 with contextlib.suppress(KeyboardInterrupt, asyncio.CancelledError), connection as client:
     request = client.lock(key, lock_delay=int(delay_ms) / 1000)
     if ending == "Cancellation":
         asyncio.run(cancelled(request))
+    if ending == "Timeout":
+        asyncio.run(timed_out(request))
+        sys.exit()
     worker = threading.Thread(target=work, args=[request])
     worker.start()
     begun.wait()

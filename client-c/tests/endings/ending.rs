@@ -1,5 +1,6 @@
 //! See `tests/library/languages/handovers.rs`.
 
+use std::future::pending;
 use std::time::Duration;
 
 use leasehold::{Client, Error, Session};
@@ -24,9 +25,20 @@ async fn work(
     match &*arguments[5] {
         "Cancellation" => {
             tokio::select! {
-                _ = guard.run(std::future::pending::<()>()) => unreachable!("it is not lost"),
+                _ = guard.run(pending::<()>()) => unreachable!("it is not lost"),
                 () = step() => Ok(()),
             }
+        }
+        "Timeout" => {
+            let (monitor, (checked, has_checked)) = (guard.monitor(), oneshot::channel());
+            let step = tokio::task::spawn_blocking(move || {
+                let _ = checked.send(monitor.remaining());
+                println!("working");
+                std::io::stdin().read_line(&mut String::new())
+            });
+            let _ = guard.run(async { Err::<(), _>(has_checked.await) }).await?;
+            step.await.expect("no panic").expect("a line");
+            pending().await
         }
         "Error" => {
             step().await;

@@ -1,7 +1,7 @@
 //! `elect NAME VALUE [-- CMD ARGS…]`: leads an election while a command runs, or until a signal.
 //!
-//! With a command it is `lock` with a value: the command is gone before the leadership's validity
-//! is.
+//! With a command it is `lock` with a value, for a service: the leadership ends with the command, and
+//! the command is gone before the leadership's validity is.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::connect::connect_within;
 use super::exit::{CliError, LOST};
-use super::lock::{self, Job, Term};
+use super::lock::{self, Job, Rest, Term};
 use super::options::Options;
 use super::signals::{Signals, ended_by};
 use super::waiting::{POSITION_EVERY, Waiting, withdraw};
@@ -44,6 +44,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         min_hold: None,
         conflict_exit_code: crate::exit::NOT_ACQUIRED,
         term: args.term,
+        rest: Rest::Stopped,
         command: args.command,
     };
     lock::run_job(options, job).await

@@ -67,7 +67,10 @@ struct RunArgs {
     /// Grace period between TERM and KILL when a partition moves, 250ms to 10m; by default the TTL
     #[arg(long, value_name = "TIME", value_parser = grace)]
     grace: Option<Duration>,
-    /// If a partition is lost, grant it to no other worker for this long, at most 60s
+    /// Send TERM only to the command, which then stops its children itself
+    #[arg(long)]
+    signal_command_only: bool,
+    /// If a partition is lost or its command fails, grant it to no other worker for this long, at most 60s
     #[arg(long, value_name = "TIME", value_parser = time)]
     lock_delay: Option<Duration>,
     /// After a command fails, double the pause before each restart, from 1s up to 30s
@@ -114,7 +117,13 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
     };
     let environment =
         vec![("LEASEHOLD_GROUP", args.name), ("LEASEHOLD_PARTITIONS", args.partitions.to_string())];
-    let commands = Rc::new(Commands::new(args.command, environment, args.ttl, grace)?);
+    let commands = Rc::new(Commands::new(
+        args.command,
+        environment,
+        args.ttl,
+        grace,
+        args.signal_command_only,
+    )?);
     let reaping = async {
         while children.recv().await.is_some() {
             commands.reap();
@@ -155,8 +164,12 @@ async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Re
     if exit != 0 && !is_stopping {
         partition.record_failure();
     }
+    // Work that never began needs no lock-delay.
+    let has_failed = exit != 0 && (exit, is_stopping) != (LOST, true);
     if interruption.is_some() {
         partition.abandon();
+    } else if has_failed {
+        partition.fail();
     }
     let (exit, text) = match (exit, interruption) {
         (CANNOT_RUN | NOT_FOUND, _) if !is_stopping => {

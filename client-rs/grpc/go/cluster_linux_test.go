@@ -231,6 +231,8 @@ func TestSecureGateways(t *testing.T) {
 	Equal(t, refusals, len(gateways)) // so TLS has succeeded with each gateway
 	_, err = Connect(ctx, Config{Gateways: gateways, TLS: &tls.Config{RootCAs: x509.NewCertPool()}})
 	Fails(t, err, "unreachable", "unknown authority")
+	_, err = Connect(ctx, Config{Gateways: gateways, TLS: &tls.Config{RootCAs: trusted.RootCAs, ServerName: "192.0.2.1"}})
+	Fails(t, err, "unreachable", "not of a node")
 	Fails(t, ErrorOf(Connect(ctx, Config{Gateways: gateways})), "unreachable", "Config.TLS")
 }
 
@@ -280,8 +282,11 @@ func TestKeyStaysTakenForItsMinimumHoldOrLockDelay(t *testing.T) {
 	}
 }
 
-func TestNoLockDelayFollowsFinishedWork(t *testing.T) {
+func TestOnlyASuccessSkipsTheLockDelay(t *testing.T) {
 	c := open(t, Config{Gateways: startNode(t).Config().Gateways})
-	Equal(t, c.Run(ctx, "k", func(context.Context, *Lock) error { return io.EOF }, LockDelay(time.Minute)), io.EOF)
-	Is(t, ErrorOf(c.TryLock(ctx, "k")), nil)
+	for key, outcome := range map[string]error{"succeeds": nil, "fails": io.EOF} {
+		Equal(t, c.Run(ctx, key, func(context.Context, *Lock) error { return outcome }, LockDelay(time.Minute)), outcome)
+	}
+	Is(t, ErrorOf(c.TryLock(ctx, "succeeds")), nil)
+	Is(t, ErrorOf(c.TryLock(ctx, "fails")), ErrHeld)
 }

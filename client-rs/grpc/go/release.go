@@ -18,8 +18,9 @@ import (
 // the same result.
 func (l *Lock) Release() error { return l.releaseOnce() }
 
-// Abandon gives the lock up after its work was interrupted, and may have writes in flight. The key
-// stays taken for at least the [LockDelay]. Otherwise Abandon is the same as [Lock.Release].
+// Abandon gives the lock up after its work has failed, and may have writes in flight. The key
+// stays taken for at least the [LockDelay]. Otherwise Abandon is the same as [Lock.Release]. It does
+// nothing after a release, so defer it, and call Release when the work has succeeded.
 func (l *Lock) Abandon() error {
 	abandoned := newError(ErrReleased, "not_owner", "%v was abandoned", l)
 	abandoned.interrupts = true

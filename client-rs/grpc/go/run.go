@@ -8,8 +8,8 @@ import (
 // Run waits for a lock like [Client.Lock], calls work, and releases the lock when work returns.
 //
 // The context of work ends with ctx or with the lock. If ctx ends, the lock is still renewed until
-// work returns. Work that was interrupted in this way, or that panics, has its lock abandoned: see
-// [Lock.Abandon].
+// work returns. Work that was interrupted in this way, returns an error, or panics has its lock
+// abandoned: see [Lock.Abandon].
 //
 // Run returns the error of work, joined with that of the release. So it matches [ErrLost] if the
 // lock was lost, even if work has not noticed.
@@ -25,7 +25,7 @@ func (c *Client) Run(ctx context.Context, key string, work func(context.Context,
 	lock.isWorking.Store(true)
 	err = work(working, lock)
 	end := lock.Release
-	if working.Err() != nil {
+	if err != nil || working.Err() != nil {
 		end = lock.Abandon
 	}
 	ended := end()

@@ -140,6 +140,8 @@ pub(crate) enum Work {
     /// The library runs the work, so any end of the hold interrupts it.
     Running,
     Finished,
+    /// It has ended by itself, but not with a success that the library knows of.
+    Failed,
     Interrupted,
 }
 
@@ -237,6 +239,10 @@ pub(crate) struct HoldCell {
     pub(crate) acquisition: Acquisition,
     pub(crate) users: Users,
     has_outlasted_close: AtomicBool,
+    /// Number of monitors whose last check has found the hold valid.
+    pub(crate) promises: AtomicU32,
+    /// Whether its guard has ended, and its release waits for those monitors.
+    is_left_to_monitors: AtomicBool,
 }
 
 impl HoldCell {
@@ -261,6 +267,8 @@ impl HoldCell {
             acquisition: Acquisition::default(),
             users: Users::default(),
             has_outlasted_close: AtomicBool::new(false),
+            promises: AtomicU32::new(0),
+            is_left_to_monitors: AtomicBool::new(false),
         }
     }
 
@@ -295,8 +303,23 @@ impl HoldCell {
         self.work.fetch_max(work as u8, Ordering::AcqRel);
     }
 
+    /// Notes that the program has dropped what it was given, without a word on how its work has ended.
+    pub(crate) fn note_drop(&self) {
+        let (unknown, failed) = (Work::Unknown as u8, Work::Failed as u8);
+        let _ = self.work.compare_exchange(unknown, failed, Ordering::AcqRel, Ordering::Acquire);
+    }
+
+    pub(crate) fn leave_to_monitors(&self) {
+        self.is_left_to_monitors.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_left_to_monitors(&self) -> bool {
+        self.is_left_to_monitors.load(Ordering::SeqCst)
+    }
+
     pub(super) fn work(&self) -> Work {
-        let states = [Work::Unknown, Work::Running, Work::Finished, Work::Interrupted];
+        let states =
+            [Work::Unknown, Work::Running, Work::Finished, Work::Failed, Work::Interrupted];
         states[usize::from(self.work.load(Ordering::Acquire))]
     }
 
@@ -378,7 +401,8 @@ impl HoldCell {
     pub(super) fn lose_to_close(&self, closer: Caller) -> bool {
         let was_live = self.lose(LossCause::SessionClosed) == Some(LossCause::SessionClosed);
         let may_be_working = matches!(self.work(), Work::Unknown | Work::Running);
-        was_live && may_be_working && self.users.has_other_than(closer)
+        self.is_left_to_monitors()
+            || was_live && may_be_working && self.users.has_other_than(closer)
     }
 
     pub(super) fn note_outlasted_close(&self) {

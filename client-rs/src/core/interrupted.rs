@@ -8,6 +8,7 @@
 //! |---|---|
 //! | finished | released |
 //! | running or interrupted | lost |
+//! | failed | lost if it has a lock-delay, and otherwise like unknown work |
 //! | unknown | released, but lost in the last fifth of its TTL: a careful holder stops just *before* a loss |
 //!
 //! This decides only what the cluster does next. The release of a valid hold never reports a loss.
@@ -79,10 +80,19 @@ impl Core {
         let was_only_slow = || lease.cell.risk(self.now) == Some(RiskCause::NoProgress);
         match cell.work() {
             Work::Running | Work::Interrupted if is_overdue => LeaseEnd::RanOut,
-            Work::Running | Work::Interrupted if op.needs_delay() => LeaseEnd::Abandon,
-            Work::Unknown if is_overdue && is_nearly_over() && !was_only_slow() => LeaseEnd::RanOut,
+            Work::Unknown | Work::Failed if is_overdue && is_nearly_over() && !was_only_slow() => {
+                LeaseEnd::RanOut
+            }
+            Work::Running | Work::Failed | Work::Interrupted if op.needs_delay() => {
+                LeaseEnd::Abandon
+            }
             _ => op.end,
         }
+    }
+
+    /// Whether a lock-delay would follow a failure under this hold.
+    pub(crate) fn has_lock_delay(&self, id: OpId) -> bool {
+        self.ops.get(&id).is_some_and(|op| op.needs_delay())
     }
 
     /// Returns how a lease must end if it is given up now.

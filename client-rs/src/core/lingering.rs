@@ -89,8 +89,10 @@ impl Core {
     /// Makes the close wait for the ops of a lingering lease that will soon end.
     fn await_lingering(&mut self, key: LeaseKey, in_use: &[OpId]) {
         let lease = &self.leases[&key];
-        let is_being_stopped =
-            |id: &&OpId| self.ops[*id].cell.as_ref().is_some_and(|it| it.work() != Work::Unknown);
+        let is_being_stopped = |id: &&OpId| {
+            let cell = self.ops[*id].cell.as_ref();
+            cell.is_some_and(|it| it.work() != Work::Unknown && !it.is_left_to_monitors())
+        };
         let releases = lease.releasing.iter().filter(|id| !self.ops[*id].is_held_back(self.now));
         let awaited = in_use.iter().filter(is_being_stopped).chain(lease.pending.iter());
         let awaited: BTreeSet<OpId> = awaited.chain(releases).copied().collect();
@@ -113,7 +115,7 @@ impl Core {
     /// Gives back a hold that has outlasted a close, because its guard has ended.
     pub(super) fn let_go(&mut self, id: OpId) {
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
-        assert_eq!(op.loss(), Some(LossCause::SessionClosed), "the first cause stays");
+        assert!(matches!(op.loss(), None | Some(LossCause::SessionClosed)), "the first end stays");
         let is_finished = op.cell.as_ref().is_some_and(|cell| cell.work() == Work::Finished);
         op.end = if op.needs_delay() && !is_finished { LeaseEnd::Abandon } else { LeaseEnd::Close };
         let (key, has_own_lease) = (op.lease, op.own_lease.is_some());

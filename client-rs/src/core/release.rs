@@ -131,6 +131,11 @@ impl Core {
                 return Err(Failure::new(ErrorCode::LEASE_DEAD, "the hold had ended before"));
             }
         }
+        if op.outlasts_close() {
+            assert!(!awaited, "only a release that was left to monitors comes before the close");
+            self.let_go(id);
+            return Ok(());
+        }
         match self.end_of_hold(op) {
             LeaseEnd::Close => self.start_release(id, awaited),
             end => self.release_interrupted(id, end, awaited),

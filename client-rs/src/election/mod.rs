@@ -226,7 +226,8 @@ impl Future for Campaigning {
 }
 
 /// The leadership of an election. It is a hold like any other: pass `token()` to the resources that
-/// the leader changes, and stop when it is lost. Dropping it resigns without waiting for the reply.
+/// the leader changes, and stop when it is lost. Dropping it resigns without waiting for the reply,
+/// and the lock-delay follows.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership {
@@ -291,6 +292,11 @@ impl Leadership {
         value: impl Into<Vec<u8>>,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         self.guard.set_value(value)
+    }
+
+    /// Resigns without waiting: see `Guard::finish`.
+    pub fn finish(self) {
+        self.guard.finish();
     }
 
     /// Gives the leadership up after its work was interrupted, without waiting. The next candidate is

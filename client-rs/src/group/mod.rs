@@ -133,13 +133,14 @@ impl Group {
     /// stated another number of partitions, until the last of them has released its partitions. After
     /// that, the worker waits out any lock-delays that they have left.
     pub async fn join(self) -> Result<Worker, Error> {
+        let is_told_of_failures = self.client.inner.config.is_told_of_failures;
         let (out, partitions) = mpsc::channel(self.check()?);
         let (stay, leave) = oneshot::channel();
         let (ended, end) = oneshot::channel();
         let engine = Arc::clone(&self.client.inner.engine);
         let driver = Driver::join(self, out).await?;
         engine.spawn_apart(async move { ended.send(driver.run(leave).await) });
-        Ok(Worker { partitions, stay, end: Some(end) })
+        Ok(Worker { partitions, stay, end: Some(end), is_told_of_failures })
     }
 
     /// Joins the group, and runs `work` in a task of its own for each partition that this worker
@@ -239,14 +240,19 @@ pub struct Worker {
     stay: oneshot::Sender<()>,
     /// `None` once the driver's result was returned.
     end: Option<oneshot::Receiver<Result<(), Error>>>,
+    /// See `Config::told_of_failures`.
+    is_told_of_failures: bool,
 }
 
 impl Worker {
     /// Waits for the next partition that this worker gets. An error is the last item: the cluster
     /// has refused something, and the worker has left. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<Result<Partition, Error>> {
-        while let Some(partition) = self.partitions.recv().await {
+        while let Some(mut partition) = self.partitions.recv().await {
             if !partition.is_stopping() {
+                if !self.is_told_of_failures {
+                    partition.expect_finish();
+                }
                 return Some(Ok(partition));
             }
         }
@@ -257,7 +263,7 @@ impl Worker {
 
     /// Leaves the group. Returns when each of its partitions was dropped, or had its grace.
     pub async fn leave(self) -> Result<(), Error> {
-        let Self { partitions, stay, end } = self;
+        let Self { partitions, stay, end, .. } = self;
         drop((stay, partitions));
         match end {
             Some(end) => end.await.unwrap_or(Ok(())),

@@ -19,8 +19,9 @@ use crate::core::Work;
 use crate::error::Error;
 use crate::lock::{HoldMonitor, LockRequest};
 
-/// A partition that this worker owns. Dropping it releases the partition. Under `Group::run_until` and
-/// its like, the release also waits for the end of the work.
+/// A partition that this worker owns. Dropping it releases the partition, and the group's lock-delay
+/// follows unless you call `finish`. Under `Group::run_until` and its like, the release waits for the end of the
+/// work, whose result decides that.
 #[derive(Debug)]
 #[must_use = "dropping it releases the partition"]
 pub struct Partition {
@@ -29,6 +30,8 @@ pub struct Partition {
     monitor: PartitionMonitor,
     /// The partition is released when the last owner drops this.
     in_use: Arc<oneshot::Sender<()>>,
+    /// Whether a drop is no sign of a failure.
+    drops_well: bool,
 }
 
 impl Partition {
@@ -73,6 +76,11 @@ impl Partition {
         self.monitor.clone()
     }
 
+    /// Releases the partition after its work has succeeded or has stopped in order.
+    pub fn finish(mut self) {
+        self.drops_well = true;
+    }
+
     /// Gives the partition up after its work was interrupted, so that the group's lock-delay follows.
     /// A panic and the end of the grace have the same effect.
     pub fn abandon(self) {
@@ -80,9 +88,16 @@ impl Partition {
     }
 
     /// Releases the partition after its work has failed. `Worker::next` returns it again after a
-    /// pause; see `Group::run_restarting`.
+    /// pause and the lock-delay; see `Group::run_restarting`.
     pub fn restart(self) {
+        self.monitor.note_work(Work::Failed);
         self.monitor.record_failure();
+    }
+
+    /// Releases the partition with the lock-delay, but without a pause. For the command line.
+    #[doc(hidden)]
+    pub fn fail(self) {
+        self.monitor.note_work(Work::Failed);
     }
 
     /// Counts this run as failed, however it ends. For the command line, whose commands can crash.
@@ -91,10 +106,21 @@ impl Partition {
         self.monitor.record_failure();
     }
 
+    /// Call it when the program gets the partition.
+    pub(super) const fn expect_finish(&mut self) {
+        self.drops_well = false;
+    }
+
     /// Returns a second owner of the partition.
     pub(super) fn share(&self) -> Self {
         let (key, in_use) = (self.key.clone(), Arc::clone(&self.in_use));
-        Self { number: self.number, key, monitor: self.monitor(), in_use }
+        Self {
+            number: self.number,
+            key,
+            monitor: self.monitor(),
+            in_use,
+            drops_well: self.drops_well,
+        }
     }
 }
 
@@ -102,6 +128,8 @@ impl Drop for Partition {
     fn drop(&mut self) {
         if std::thread::panicking() || self.remaining().is_zero() {
             self.monitor.note_work(Work::Interrupted);
+        } else if !self.drops_well {
+            self.monitor.hold.note_drop();
         }
     }
 }
@@ -227,8 +255,14 @@ impl Tenure {
         let monitor = PartitionMonitor { hold: guard.monitor(), grace, notice: Arc::new(notice) };
         let (in_use, dropped) = oneshot::channel();
         let key = guard.key().to_owned();
-        let partition =
-            Partition { number, key, monitor: monitor.clone(), in_use: Arc::new(in_use) };
+        // Until the program has it, no work can have failed.
+        let partition = Partition {
+            number,
+            key,
+            monitor: monitor.clone(),
+            in_use: Arc::new(in_use),
+            drops_well: true,
+        };
         let mut used = pin!(async {
             let _ = out.send(partition).await;
             let _ = dropped.await;

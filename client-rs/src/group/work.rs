@@ -64,7 +64,7 @@ pub(super) async fn while_owned<E>(
         biased;
         () = monitor.ended() => Ok(()),
         done = work => {
-            monitor.note_work(Work::Finished);
+            monitor.note_work(if done.is_ok() { Work::Finished } else { Work::Failed });
             done.inspect_err(|_| monitor.record_failure())
         }
     }

@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
         // A stale listing must work in an outage, when the others keep their room.
         let needs_room = room.is_none() && *freshness != Freshness::Stale;
         let reply = async move {
-            let _room = if needs_room { Some(client.inner.room_for_page().await?) } else { room };
+            let _room = if needs_room { Some(client.inner.room_for_page().await) } else { room };
             read(client, shard, request).await
         };
         self.in_flight.push_back(Page {

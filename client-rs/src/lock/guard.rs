@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::handover::Handover;
 use super::monitor::HoldMonitor;
+use super::outcome::is_error;
 use super::release_requests::{ReleaseRequests, Subject};
 use super::wanted::Wanted;
 use crate::client::{Client, ClientInner};
@@ -31,8 +32,10 @@ use crate::watch::{Watch, WatchFrom, WatchTarget};
 /// Dropping the guard releases the lock without waiting for the answer. If the runtime ends right
 /// afterwards, await `release` or `Client::close`: otherwise the release may not be sent, and the
 /// lock stays taken until the lease's TTL has passed. A guard that is leaked (`std::mem::forget`)
-/// keeps its session alive and renewed for as long as the client's runtime runs. If a panic drops
-/// the guard, the key stays taken for the lock-delay.
+/// keeps its session alive and renewed for as long as the client's runtime runs.
+///
+/// A guard cannot see whether an error drops it. So only `release`, `finish` and `run` count as a
+/// success; after a drop, the key stays taken for the lock-delay, if there is one.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
@@ -45,6 +48,8 @@ pub struct Guard {
     /// Set when the holder begins to listen for contenders.
     wanted: OnceLock<Wanted>,
     released: bool,
+    /// Whether no work can have begun under it.
+    is_unseen: bool,
 }
 
 impl Guard {
@@ -58,7 +63,16 @@ impl Guard {
         let monitor = HoldMonitor::new(held);
         let client = Arc::clone(&session.client);
         let session = (!own_lease).then_some(session);
-        Self { client, session, op, key, monitor, wanted: OnceLock::new(), released: false }
+        Self {
+            client,
+            session,
+            op,
+            key,
+            monitor,
+            wanted: OnceLock::new(),
+            released: false,
+            is_unseen: false,
+        }
     }
 
     /// Creates the guard of a hold that was taken over from another client.
@@ -72,6 +86,7 @@ impl Guard {
             monitor,
             wanted: OnceLock::new(),
             released: false,
+            is_unseen: false,
         }
     }
 
@@ -107,12 +122,12 @@ impl Guard {
     /// How long the hold is valid without another renewal; zero once it is lost. Compared with the
     /// clock at this very call, so it is right even in the first call after this process slept.
     pub fn remaining(&self) -> Duration {
-        self.monitor.remaining()
+        self.monitor.remaining_for_guard()
     }
 
     /// Held, at risk, or lost, at this very call.
     pub fn state(&self) -> HoldState {
-        self.monitor.state()
+        self.monitor.state_for_guard()
     }
 
     /// Reports that the work is not stuck: see `LockRequest::progress_timeout`. It takes no lock and
@@ -132,7 +147,8 @@ impl Guard {
     /// within the call timeout, the library keeps trying. To learn of that, call `release` yourself.
     /// A lock with a TTL of its own is not renewed meanwhile.
     ///
-    /// Dropping this future interrupts the work, with the same effect as `abandon`.
+    /// If the work returns the `Err` of a `Result`, the lock-delay follows. Dropping this future
+    /// interrupts the work, with the same effect as `abandon`.
     ///
     /// ```no_run
     /// # async fn example(guard: leasehold::Guard) -> Result<(), leasehold::Error> {
@@ -160,14 +176,32 @@ impl Guard {
             biased;
             cause = self.ended() => Err(self.ended_early(keys, cause)),
             done = work => {
-                self.monitor.note_work(Work::Finished);
-                match self.release().await {
+                let ended = if is_error(&done) {
+                    Box::pin(self.release_after_failure()).await
+                } else {
+                    self.monitor.note_work(Work::Finished);
+                    self.release().await
+                };
+                match ended {
                     Err(error) if error.kind() == ErrorKind::Lost => {
                         Err(error.about("the work is done, but its lock was lost"))
                     }
                     _ => Ok(done),
                 }
             }
+        }
+    }
+
+    /// Waits for the confirmation only if nothing holds the release back.
+    async fn release_after_failure(mut self) -> Result<(), Error> {
+        self.monitor.note_work(Work::Failed);
+        let is_delayed = self.client.engine.enter(|inner, _| inner.core.has_lock_delay(self.op));
+        if !self.leave_to_monitors() && !is_delayed {
+            return self.release().await;
+        }
+        match self.state() {
+            HoldState::Lost(cause) => Err(self.ended_early(&[], Some(cause))),
+            _ => Ok(()),
         }
     }
 
@@ -203,7 +237,7 @@ impl Guard {
         self.monitor.ended()
     }
 
-    /// What is known about this hold, for other tasks. It keeps nothing alive.
+    /// What is known about this hold, for other threads and tasks.
     pub fn monitor(&self) -> HoldMonitor {
         self.monitor.clone()
     }
@@ -372,6 +406,21 @@ impl Guard {
         drop(self);
     }
 
+    /// Releases the lock after its work has succeeded, without waiting. Unlike after a drop, no lock-delay follows.
+    pub fn finish(mut self) {
+        self.start_release(None);
+    }
+
+    /// Makes a drop a plain release, or stops that, for a guard that the program has not got yet.
+    pub(super) const fn set_unseen(&mut self, is_unseen: bool) {
+        self.is_unseen = is_unseen;
+    }
+
+    /// Whether its owner reports every failure (`Config::told_of_failures`).
+    fn is_told_of_failures(&self) -> bool {
+        self.client.config.is_told_of_failures
+    }
+
     /// Releases the lock and waits until the cluster has confirmed it. The hold ends with this call,
     /// whatever the answer is. If the deadline passes first, the library goes on releasing for as
     /// long as the lease lives.
@@ -392,15 +441,36 @@ impl Guard {
         self.client.engine.release(Release { op: self.op, waiter });
         self.monitor.announce();
     }
+
+    /// Ends the hold after a failure. Returns whether its release now waits for the users of its monitors.
+    fn leave_to_monitors(&mut self) -> bool {
+        let Some(let_go) = self.monitor.end_under_monitors() else { return false };
+        self.released = true;
+        let (client, session, op) = (Arc::clone(&self.client), self.session.take(), self.op);
+        self.client.engine.spawn_apart(async move {
+            let_go.await;
+            client.engine.release(Release { op, waiter: None });
+            drop(session);
+        });
+        self.monitor.announce();
+        true
+    }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if !self.released {
-            if std::thread::panicking() {
-                self.monitor.note_work(Work::Interrupted);
-            }
-            self.start_release(None);
+        if self.released {
+            return;
         }
+        if std::thread::panicking() {
+            self.monitor.note_work(Work::Interrupted);
+        }
+        if !self.is_unseen && !self.is_told_of_failures() {
+            self.monitor.note_drop();
+            if self.leave_to_monitors() {
+                return;
+            }
+        }
+        self.start_release(None);
     }
 }

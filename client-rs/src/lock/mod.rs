@@ -17,6 +17,7 @@ mod detached;
 mod guard;
 mod handover;
 mod monitor;
+mod outcome;
 mod queue;
 mod release_requests;
 mod request;

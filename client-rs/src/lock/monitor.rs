@@ -3,6 +3,7 @@
 use std::future::{Future, pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,19 +14,39 @@ use crate::clock::{BootTime, sleep_for};
 use crate::core::{Acquisition, Held, HoldCell, HoldState, LossCause, RiskCause, Work};
 use crate::stream::{Step, Steps, impl_next};
 use crate::timer::sleep;
+use crate::users::Caller;
 
-/// What is known about a hold. It can be cloned and given to other tasks; it keeps nothing alive.
-#[derive(Clone, Debug)]
+/// What is known about a hold. It can be cloned and given to other threads and tasks.
+///
+/// After a check with `remaining` or `state`, its owner may be in the middle of a step. So if the guard ends without
+/// a success, the lock passes on only when this monitor has seen that end or is dropped, or the time
+/// that it has promised is over.
+#[derive(Debug)]
 pub struct HoldMonitor {
     cell: Arc<HoldCell>,
     /// The number of changes that this monitor has noticed.
     noticed: u32,
+    /// Whether it counts in `HoldCell::promises`.
+    has_promised: AtomicBool,
+}
+
+impl Clone for HoldMonitor {
+    fn clone(&self) -> Self {
+        let cell = Arc::clone(&self.cell);
+        Self { cell, noticed: self.noticed, has_promised: AtomicBool::new(false) }
+    }
+}
+
+impl Drop for HoldMonitor {
+    fn drop(&mut self) {
+        self.retract();
+    }
 }
 
 impl HoldMonitor {
     pub(super) fn new(held: Held) -> Self {
         held.cell.users.add_caller();
-        Self { cell: held.cell, noticed: 0 }
+        Self { cell: held.cell, noticed: 0, has_promised: AtomicBool::new(false) }
     }
 
     /// Makes the calling thread or task a user, under whom a close does not free the hold. For the C library.
@@ -55,6 +76,11 @@ impl HoldMonitor {
     /// Has no effect once the release has begun.
     pub(crate) fn note_work(&self, work: Work) {
         self.cell.note_work(work);
+    }
+
+    /// See `HoldCell::note_drop`.
+    pub(crate) fn note_drop(&self) {
+        self.cell.note_drop();
     }
 
     /// Ends the hold as released, unless it is lost, if only by the clock.
@@ -96,14 +122,85 @@ impl HoldMonitor {
 
     /// See `Guard::remaining`.
     pub fn remaining(&self) -> Duration {
-        self.note_user();
-        self.cell.remaining(BootTime::now())
+        self.promise();
+        let remaining = self.remaining_for_guard();
+        if remaining.is_zero() {
+            self.retract();
+        }
+        remaining
     }
 
     /// See `Guard::state`.
     pub fn state(&self) -> HoldState {
+        self.promise();
+        let state = self.state_for_guard();
+        if matches!(state, HoldState::Lost(_) | HoldState::Released) {
+            self.retract();
+        }
+        state
+    }
+
+    /// Promises nothing, because no check of a guard outlives the guard.
+    pub(super) fn remaining_for_guard(&self) -> Duration {
+        self.note_user();
+        self.cell.remaining(BootTime::now())
+    }
+
+    pub(super) fn state_for_guard(&self) -> HoldState {
         self.note_user();
         self.cell.state(BootTime::now())
+    }
+
+    /// Call it before a check. Then that check either sees the end of the guard, or is seen by it.
+    #[inline]
+    fn promise(&self) {
+        if !self.has_promised.load(Ordering::Relaxed)
+            && !self.has_promised.swap(true, Ordering::Relaxed)
+        {
+            self.cell.promises.fetch_add(1, Ordering::SeqCst);
+            fence(Ordering::SeqCst);
+        }
+    }
+
+    #[inline]
+    fn retract(&self) {
+        if self.has_promised.load(Ordering::Relaxed)
+            && self.has_promised.swap(false, Ordering::Relaxed)
+        {
+            let was_last = self.cell.promises.fetch_sub(1, Ordering::SeqCst) == 1;
+            if was_last && self.cell.is_left_to_monitors() {
+                self.cell.announce();
+            }
+        }
+    }
+
+    /// Ends the hold like `mark_released`. If another thread or task may be in a step that a monitor has allowed,
+    /// returns a future for the end of that step, or of the promised time.
+    pub(super) fn end_under_monitors(&self) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let promised = self.cell.remaining(BootTime::now());
+        self.mark_released();
+        fence(Ordering::SeqCst);
+        let is_relied_on = self.cell.promises.load(Ordering::SeqCst) > 0
+            && self.cell.users.has_other_than(Caller::in_async_code());
+        // The release would free a hold that has outlasted a close. Any other lost one is not renewed.
+        let promised = if self.has_outlasted_close() { self.ttl() } else { promised };
+        if !is_relied_on || promised.is_zero() {
+            return None;
+        }
+        self.cell.leave_to_monitors();
+        let cell = Arc::clone(&self.cell);
+        Some(async move {
+            let let_go = async {
+                loop {
+                    let changed = cell.changed();
+                    if cell.promises.load(Ordering::SeqCst) == 0 {
+                        return;
+                    }
+                    changed.await;
+                }
+            };
+            let _ = tokio::time::timeout(promised, let_go).await;
+        })
     }
 
     /// See `Guard::progress`.
@@ -160,7 +257,7 @@ impl HoldMonitor {
     /// The end is noticed without a message from the client, whose runtime may no longer run: each
     /// poll looks at the clock, and a timer of the caller's own triggers a poll at the end.
     pub(crate) async fn goes_on(&mut self) -> bool {
-        let Self { cell, noticed } = self;
+        let Self { cell, noticed, .. } = self;
         loop {
             let end = cell.remaining(BootTime::now());
             let (mut changed, mut end) = (pin!(cell.changed()), pin!(sleep(sleep_for(end))));

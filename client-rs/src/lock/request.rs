@@ -150,9 +150,9 @@ impl LockRequest {
         self
     }
 
-    /// If the hold is lost, nobody else gets its place for this long, at most 60 s: for a resource
-    /// that cannot check tokens and may still see late writes of the lost holder. Never after a
-    /// release.
+    /// Unless the work succeeds, nobody else gets the hold's place for this long after its end, at most
+    /// 60 s: for a resource that cannot check tokens and may still see late writes. Report a success
+    /// with `release` or `finish`, or use `run`.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.options.delay_ms = millis(delay);
         self

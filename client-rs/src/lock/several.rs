@@ -257,6 +257,11 @@ impl MultiGuard {
         self.guard.run_under(&self.keys, work).await
     }
 
+    /// See `Guard::finish`.
+    pub fn finish(self) {
+        self.guard.finish();
+    }
+
     /// See `Guard::abandon`.
     pub fn abandon(self) {
         self.guard.abandon();
@@ -328,10 +333,13 @@ impl LockEachRequest {
         let until = self.wait.map(|wait| BootTime::now().after(wait));
         self.patient &= self.waits();
         loop {
-            let guards = self.acquire_once(until).await?;
+            let mut guards = self.acquire_once(until).await?;
             // An early key may have been lost while later ones were waited for.
             let is_lost = |guard: &&Guard| matches!(guard.state(), HoldState::Lost(_));
-            let Some(lost) = guards.iter().find(is_lost) else { return Ok(guards) };
+            let Some(lost) = guards.iter().find(is_lost) else {
+                guards.iter_mut().for_each(|guard| guard.set_unseen(false));
+                return Ok(guards);
+            };
             let text = format!("{}: lost while another key was waited for", lost.key());
             if !self.patient {
                 return Err(Error::new(ErrorCode::LEASE_LOST, text));
@@ -354,7 +362,9 @@ impl LockEachRequest {
             let left = until.map(|until| until.since(BootTime::now()).max(least));
             let request = self.session.lock(key.clone()).value(self.value.clone());
             let request = waiting(request.lock_delay(self.delay), left, self.patient);
-            guards.push(request.await.map_err(|error| error.about(&name(key)))?);
+            let mut guard = request.await.map_err(|error| error.about(&name(key)))?;
+            guard.set_unseen(true);
+            guards.push(guard);
         }
         Ok(guards)
     }

@@ -7,6 +7,7 @@ mod cluster;
 mod detached;
 mod ending;
 mod executors;
+mod failures;
 mod group;
 mod hot_loop;
 mod interrupted;

@@ -3,6 +3,9 @@
 //! Each program in `tests/endings` takes `ADDRESS KEY TTL_MS LOCK_DELAY_MS ENDING`. It acquires the key, prints
 //! `working`, and begins a step that nothing can interrupt: it reads a line. After INT, a library's main thread closes
 //! the client. Errors and cancellations come at the end of the step.
+//!
+//! The same rules must not hit correct programs. Those are in `client-rs/cli/tests/cli/correct_programs.rs`,
+//! `client-rs/tests/client/failures.rs`, `python/tests/test_correct_programs.py` and Java's `EndingTest`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -17,7 +20,7 @@ use leasehold_harness::languages::{go, java};
 use leasehold_harness::process::{Process, binary, tool};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use self::Then::{Delayed as D, Free as F};
+use self::Then::{Absent as X, Delayed as D, Free as F};
 use super::driver::Language;
 use super::scene::{LONG_TTL, SHORT_TTL, one_node};
 use super::servers::Servers;
@@ -28,6 +31,8 @@ enum Ending {
     Return,
     Error,
     Cancellation,
+    /// The work fails at once, while another thread takes the step.
+    Timeout,
     SignalToProcess,
     SignalToGroup,
     /// By another thread.
@@ -41,15 +46,18 @@ enum Then {
     Free,
     /// The lock-delay.
     Delayed,
+    /// The client cannot tell its program's threads apart, or stops them.
+    Absent,
 }
 
 const CLIENTS: [&str; 8] = ["Rust", "C", "C++", "Python", "Java", "Go", "lock", "pipe"];
 
 #[rustfmt::skip]
-const TABLE: [(Ending, [Then; CLIENTS.len()]); 7] = [
+const TABLE: [(Ending, [Then; CLIENTS.len()]); 8] = [
     (Ending::Return,          [F, F, F, F, F, F, F, F]),
-    (Ending::Error,           [F, F, D, F, F, F, F, D]),
+    (Ending::Error,           [D, F, D, D, D, D, D, D]),
     (Ending::Cancellation,    [D, D, D, D, D, D, D, D]),
+    (Ending::Timeout,         [D, X, X, D, D, X, X, X]),
     (Ending::SignalToProcess, [D, D, D, D, D, D, F, F]),
     (Ending::SignalToGroup,   [D, D, D, D, D, D, F, F]),
     (Ending::Close,           [D, D, D, D, D, D, F, F]),
@@ -156,7 +164,8 @@ fn a_lock_passes_on_only_after_its_work_has_stopped() {
         let mut cells = Vec::new();
         for (ending, row) in TABLE {
             for ((client, program), then) in CLIENTS.iter().zip(&programs).zip(row) {
-                let Some(mut program) = program.as_ref().map(|start| start()) else { continue };
+                let program = program.as_ref().filter(|_| then != Then::Absent);
+                let Some(mut program) = program.map(|start| start()) else { continue };
                 let language = if *client == "Go" { Language::Go } else { Language::Rust };
                 program.arg(servers.addresses(language));
                 let key = format!("{client}/{ending:?}");

@@ -15,7 +15,13 @@ use rustix::process::{
 use super::super::exit::{CANNOT_RUN, CliError, NOT_FOUND};
 use super::super::signals::hand_down;
 use super::super::tty;
-use super::{EXEC, Grant, Order, link};
+use super::{EXEC, Grant, Order, OrderMode, link};
+
+const TOKEN: &str = "LEASEHOLD_TOKEN";
+const TOKENS: &str = "LEASEHOLD_TOKENS";
+const FLOOR: &str = "LEASEHOLD_FLOOR";
+const FLOORS: &str = "LEASEHOLD_FLOORS";
+const SLOTS: &str = "LEASEHOLD_SLOTS";
 
 /// Variables that the command gets.
 pub(super) type Environment = Vec<(String, String)>;
@@ -24,14 +30,21 @@ pub(super) fn environment(order: &Order, grant: &Grant) -> Environment {
     let joined = |numbers: &[u64]| numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
     let mut variables = vec![
         ("LEASEHOLD_KEY", order.key.clone()),
-        ("LEASEHOLD_TOKEN", grant.tokens[0].to_string()),
-        ("LEASEHOLD_TOKENS", joined(&grant.tokens)),
-        ("LEASEHOLD_FLOOR", grant.floors[0].to_string()),
-        ("LEASEHOLD_FLOORS", joined(&grant.floors)),
+        (TOKENS, joined(&grant.tokens)),
+        (FLOORS, joined(&grant.floors)),
     ];
+    // Another holder may have had a later key since the first one was granted.
+    if !order.each {
+        variables.push((TOKEN, grant.tokens[0].to_string()));
+    }
+    // Each shared key has its own other holders.
+    let has_one_floor = order.also.is_empty() || order.mode == OrderMode::Exclusive;
+    if !order.each && has_one_floor {
+        variables.push((FLOOR, grant.floors[0].to_string()));
+    }
     if order.takes_permits() {
         let slots: Vec<_> = grant.slots.iter().map(u32::to_string).collect();
-        variables.push(("LEASEHOLD_SLOTS", slots.join(" ")));
+        variables.push((SLOTS, slots.join(" ")));
     }
     variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
@@ -85,7 +98,12 @@ pub(in super::super) fn exec(
     let Some(program) = arguments.next() else {
         return Err(CliError::Usage("no command is given".to_owned()));
     };
-    let error = hand_down(Command::new(&program).args(arguments).envs(environment)).exec();
+    let mut command = Command::new(&program);
+    // Those of an outer lock do not protect this key.
+    for name in [TOKEN, TOKENS, FLOOR, FLOORS, SLOTS] {
+        command.env_remove(name);
+    }
+    let error = hand_down(command.args(arguments).envs(environment)).exec();
     Err(cannot_run(&program, &error))
 }
 

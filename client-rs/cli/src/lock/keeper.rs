@@ -87,7 +87,14 @@ async fn hold(
     };
     let seen = Seen::new(hold.watches());
     let requests = if order.release_on_request { hold.release_requests() } else { Vec::new() };
-    let holding = Holding { seen, input, deadline, is_over: false, is_orphaned: false };
+    let holding = Holding {
+        seen,
+        input,
+        deadline,
+        is_over: false,
+        is_orphaned: false,
+        has_lock_delay: order.lock_delay_ms > 0,
+    };
     if let Some(cause) = holding.run(watch, &environment(&order, &grant), merge(requests)).await {
         // If this fails, the lease expires, with the same effect.
         let _ = client.abandon(&cause).await;
@@ -147,10 +154,11 @@ struct Holding {
     is_over: bool,
     /// Whether the supervisor has gone.
     is_orphaned: bool,
+    has_lock_delay: bool,
 }
 
 impl Holding {
-    /// Returns when the lock can be given up, with what interrupted the work, if anything.
+    /// Returns when the lock can be given up, with the cause if that must count as a loss.
     async fn run(
         mut self,
         watch: &mut Watch,
@@ -250,13 +258,15 @@ impl Holding {
         }
         send(ended);
         self.deadline.lift();
-        let Word::Ended { interruption, .. } = ended else { return None };
-        Some(match (*interruption)? {
-            Interruption::Loss if self.is_orphaned => {
-                "the death of the leasehold command".to_owned()
+        let Word::Ended { exit, interruption, .. } = ended else { return None };
+        let has_failed = *exit != 0 && *ended != Word::NOT_STARTED;
+        match interruption {
+            Some(Interruption::Loss) if self.is_orphaned => {
+                Some("the death of the leasehold command".to_owned())
             }
-            other => other.cause(),
-        })
+            Some(other) => Some(other.cause()),
+            None => (has_failed && self.has_lock_delay).then(|| format!("exit code {exit}")),
+        }
     }
 }
 

@@ -72,6 +72,8 @@ const HELP: &str = "The command receives these environment variables:
   LEASEHOLD_SLOTS   with --permits, the slots that were taken
 
 With --also, LEASEHOLD_TOKENS and LEASEHOLD_FLOORS have a number per key.
+LEASEHOLD_TOKEN and LEASEHOLD_FLOOR are unset where no number is right for all
+keys: both with --each, and the floor with --shared.
 
 Run a job on only one of several machines, even if their clocks differ by minutes:
   leasehold lock jobs/nightly --try --min-hold 5m -- ./nightly.sh
@@ -121,6 +123,10 @@ pub(super) struct Args {
     /// --quiet, print nothing then. With --min-hold, a hold that is older than that still gives 120
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = NOT_ACQUIRED)]
     conflict_exit_code: u8,
+    /// Neither wait for nor stop the daemons that the command leaves behind when it exits, such as a service
+    /// that it has started. They run without the lock
+    #[arg(long)]
+    leave_daemons: bool,
     /// Command and its arguments, passed on unchanged
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -146,7 +152,7 @@ pub(super) struct Term {
     /// Do not report the holder while waiting (reported by default on a terminal and with --json)
     #[arg(long, short)]
     quiet: bool,
-    /// If the hold is lost, grant the key to no other client for this long, at most 60s
+    /// If the hold is lost or the command fails, grant the key to no other client for this long, at most 60s
     #[arg(long, value_name = "TIME", value_parser = time)]
     lock_delay: Option<Duration>,
     /// Obey `leasehold request-release`: send TERM to the command, or release the lock if there is
@@ -157,6 +163,10 @@ pub(super) struct Term {
     /// half of the TTL, they get only that fifth when the lease is running out
     #[arg(long, value_name = "TIME", value_parser = time)]
     grace: Option<Duration>,
+    /// Send stop signals only to the command, which then stops its children itself. What is left when it
+    /// has ended gets TERM
+    #[arg(long)]
+    signal_command_only: bool,
 }
 
 /// Reads the value of `--wait`.
@@ -191,6 +201,17 @@ impl Term {
     }
 }
 
+/// What becomes of the processes that a command leaves behind when it exits with 0.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rest {
+    /// A job includes what it has started.
+    Awaited,
+    /// The same, except for daemons, which also survive any other exit that nobody has asked for.
+    AwaitedWithoutDaemons,
+    /// A service ends with its command.
+    Stopped,
+}
+
 /// A command to run under a hold.
 #[derive(Debug)]
 pub(super) struct Job {
@@ -206,6 +227,7 @@ pub(super) struct Job {
     pub(super) min_hold: Option<Duration>,
     pub(super) conflict_exit_code: u8,
     pub(super) term: Term,
+    pub(super) rest: Rest,
     pub(super) command: Vec<OsString>,
 }
 
@@ -285,6 +307,8 @@ enum Word {
     Ending { ending: Ending },
     /// The command has exited, but these processes that it has started still keep the lock.
     Lingering { pids: Vec<i32> },
+    /// A service's command has exited with 0 by itself, and these daemons of it are being stopped.
+    Detached { pids: Vec<i32> },
     /// The work has ended while the lock was valid. What it has left behind is being ended.
     Exited { exit: u8 },
     /// The command was stopped by TSTP.
@@ -303,7 +327,7 @@ impl Word {
         Self::Ended { exit: LOST, out_of_reach: Vec::new(), interruption: None };
 }
 
-/// Why work ended neither by itself nor by an orderly stop. Its lock then counts as lost.
+/// Why work ended neither by itself nor by an orderly stop. Its lock then counts as lost, also without a lock-delay.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Interruption {
     /// The lock was lost or about to end, or the supervisor died.
@@ -343,6 +367,8 @@ struct Launch {
     grace: Duration,
     /// Time between TERM and the end of validity.
     lead: Duration,
+    rest: Rest,
+    signals_command_only: bool,
 }
 
 /// What was granted: numbers for the command's environment.
@@ -375,7 +401,9 @@ enum Reply {
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let Args { key, also, each, term, value, shared, min_hold, command, .. } = args;
     let (permits, conflict_exit_code) = (args.permits.zip(args.of), args.conflict_exit_code);
+    let rest = if args.leave_daemons { Rest::AwaitedWithoutDaemons } else { Rest::Awaited };
     let job = Job {
+        rest,
         key,
         also,
         each,
@@ -428,5 +456,8 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
         release_on_request: job.term.release_on_request(),
         show_place: waiting.is_shown(),
     };
-    supervisor::run(&order, &job.command, grace, waiting, job.conflict_exit_code).await
+    let (command, rest, signals_command_only) =
+        (job.command, job.rest, job.term.signal_command_only);
+    let launch = Launch { command, grace, lead: grace, rest, signals_command_only };
+    supervisor::run(&order, &launch, waiting, job.conflict_exit_code).await
 }

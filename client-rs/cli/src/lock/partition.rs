@@ -26,10 +26,10 @@ use super::super::tree::{Member, Tree};
 use super::clock::Moment;
 use super::keeper::parse;
 use super::link::{self, Input};
-use super::report::note_lingering;
+use super::report::note_detached;
 use super::runner::{Instruction, Start};
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, note_out_of_reach, out_of_reach, sleep};
-use super::{Interruption, Launch, RUNNER, Word};
+use super::{Interruption, Launch, RUNNER, Rest, Word};
 
 /// How long after the grace a runner may take to end its tree, before the worker does that itself.
 const RUNNER_PATIENCE: Duration = Duration::from_secs(5);
@@ -47,6 +47,7 @@ pub(crate) struct Commands {
     grace: Duration,
     /// Time between TERM and the end of validity.
     lead: Duration,
+    signals_command_only: bool,
     open_files: Option<u64>,
     /// One command at a time starts on each processor that the worker may use.
     starts: Semaphore,
@@ -60,6 +61,7 @@ impl Commands {
         environment: Vec<(&'static str, String)>,
         ttl: Duration,
         grace: Duration,
+        signals_command_only: bool,
     ) -> Result<Self, CliError> {
         // Each partition takes a descriptor. If the limit stays, starting a command names the error.
         let limit = getrlimit(Resource::Nofile);
@@ -67,7 +69,17 @@ impl Commands {
         let tree = RefCell::new(Tree::new().map_err(CliError::Io)?);
         let starts = Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from));
         let (lead, open_files) = (grace.min(ttl / 5), limit.current);
-        Ok(Self { command, environment, ttl, grace, lead, open_files, starts, tree })
+        Ok(Self {
+            command,
+            environment,
+            ttl,
+            grace,
+            lead,
+            signals_command_only,
+            open_files,
+            starts,
+            tree,
+        })
     }
 
     /// Call it after each SIGCHLD.
@@ -128,7 +140,13 @@ impl Commands {
         ];
         let variables = self.environment.iter().cloned().chain(own);
         Start {
-            launch: Launch { command: self.command.clone(), grace: self.grace, lead: self.lead },
+            launch: Launch {
+                command: self.command.clone(),
+                grace: self.grace,
+                lead: self.lead,
+                rest: Rest::Stopped,
+                signals_command_only: self.signals_command_only,
+            },
             environment: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
             open_files: self.open_files,
         }
@@ -153,7 +171,7 @@ impl Commands {
                 biased;
                 line = words.next_line() => match parse(line)? {
                     last @ (Word::Ended { .. } | Word::Failed { .. }) => return Some(last),
-                    Word::Lingering { pids } => note_lingering(json, &pids),
+                    Word::Detached { pids } => note_detached(json, &pids),
                     _ => {}
                 },
                 () = monitor.ended() => {}

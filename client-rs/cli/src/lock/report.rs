@@ -20,9 +20,24 @@ pub(super) fn note_failure(json: bool, error: &Value, next_step: Option<&str>) {
 
 /// Names the processes for which the lock is kept although the command has exited.
 pub(super) fn note_lingering(json: bool, pids: &[i32]) {
-    let list = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
     let text = format!(
-        "the command has exited, and the lock is kept until the processes that it started end: {list}"
+        "the command has exited, and the lock is kept until the processes that it started end: {}. To \
+         let daemons outlive the lock, add --leave-daemons",
+        list(pids)
     );
     note(json, &json!({ "event": "lingering", "pids": pids }), &text);
+}
+
+/// Names the daemons that end with a service's command.
+pub(super) fn note_detached(json: bool, pids: &[i32]) {
+    let text = format!(
+        "the command has exited, so the daemons that it started are stopped: {}. A service must run in \
+         the foreground",
+        list(pids)
+    );
+    note(json, &json!({ "event": "detached", "pids": pids }), &text);
+}
+
+pub(super) fn list(pids: &[i32]) -> String {
+    pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ")
 }

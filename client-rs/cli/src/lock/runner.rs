@@ -67,7 +67,6 @@ async fn follow(start: &Start, mut input: Input, watch: &mut Watch, mut alarm: A
     // `None` once the worker has gone.
     let mut until = obey(parse(input.next_line().await), None, watch);
     let mut is_started = false;
-    watch.end_daemons_too();
     loop {
         // A starved runner must not act on a deadline that its worker has extended meanwhile.
         while until.is_some() && link::has_line(&mut input) {

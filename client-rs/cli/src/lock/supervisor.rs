@@ -1,7 +1,6 @@
 //! The supervisor: the process that the user sees, which ends the command's tree if the keeper
 //! fails to. See the parent module.
 
-use std::ffi::OsString;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -23,7 +22,7 @@ use super::super::tree::{Group, Member, Tree, awake};
 use super::super::tty::Foreground;
 use super::super::waiting::{REFRESH_EVERY, Waiting};
 use super::link::{self, Deadline, Input};
-use super::report::{note, note_failure, note_lingering};
+use super::report::{list, note, note_detached, note_failure, note_lingering};
 use super::{Ending, Interruption, KEEPER, Launch, Order, Reply, Word};
 
 /// Longest time between two looks at the clock: a machine that slept past the end is noticed
@@ -69,8 +68,7 @@ pub(super) fn out_of_reach(members: &[Member]) -> Vec<i32> {
 
 pub(super) fn note_out_of_reach(json: bool, pids: &[i32]) {
     if !pids.is_empty() {
-        let list = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
-        let text = format!("not permitted to end these processes, which go on: {list}");
+        let text = format!("not permitted to end these processes, which go on: {}", list(pids));
         note(json, &json!({ "event": "out_of_reach", "pids": pids }), &text);
     }
 }
@@ -176,15 +174,13 @@ fn shares_group_with_caller() -> bool {
 
 pub(super) async fn run(
     order: &Order,
-    command: &[OsString],
-    mut grace: Duration,
+    launch: &Launch,
     waiting: Waiting,
     mut conflict_exit_code: u8,
 ) -> Result<ExitCode, CliError> {
     let (json, is_quiet) = (order.options.json, waiting.is_quiet());
     let mut signals = Signals::of(&PASSED_ON)?;
-    let mut keeper =
-        Keeper::start(order, &Launch { command: command.to_vec(), grace, lead: grace }).await?;
+    let (mut keeper, mut grace) = (Keeper::start(order, launch).await?, launch.grace);
     let mut word = tokio::select! {
         biased;
         // Not granted yet. Leave the queue before ending.
@@ -394,6 +390,7 @@ impl Running {
                 note(self.json, &object, &format!("{text}; the command gets TERM"));
             }
             Word::Lingering { pids } if !self.is_quiet => note_lingering(self.json, &pids),
+            Word::Detached { pids } => note_detached(self.json, &pids),
             Word::Ending { ending } => self.note_ending(ending),
             Word::Exited { exit } => self.exit = Some(exit).filter(|_| self.ending == Ending::No),
             Word::Stopped => self.keeper.say(Reply::Continue),

@@ -6,11 +6,11 @@
 //! | the validity is about to end | TERM for the whole tree |
 //! | a partition moves | TERM for the whole tree, and KILL after the grace |
 //! | the validity ends, or the supervisor dies | KILL for the whole tree |
-//! | the command exits with 0 by itself | the work goes on until the rest has ended, daemons aside |
-//! | the command ends in another way | TERM for the rest, and KILL after the grace |
+//! | a job's command exits with 0 by itself | the work goes on until the rest has ended |
+//! | the command ends in another way, or is a service | TERM for the rest, and KILL after the grace |
 //!
-//! Daemons are spared only if the command exits by itself, and nobody has asked it to stop. Except for
-//! signals that are passed on, no process gets TERM twice.
+//! Daemons are spared only on request, if the command exits by itself and nobody has asked it to stop.
+//! Except for signals that are passed on, no process gets TERM twice.
 
 use std::ffi::CStr;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use super::exec::{Environment, Gate};
 use super::link::send;
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, left_until, now_ns, out_of_reach};
 use super::witness::Witness;
-use super::{Ending, Interruption, Launch, Word};
+use super::{Ending, Interruption, Launch, Rest, Word};
 
 /// The keeper's name. It survives `killall -KILL leasehold`, and cleans up.
 const NAME: &CStr = c"lock-keeper";
@@ -50,6 +50,8 @@ const LINGERING_AFTER: Duration = Duration::from_secs(2);
 enum Part {
     /// Those in the caller's process group.
     Job,
+    /// The command's own process.
+    Root,
     /// The command, and the process group that it leads, if any.
     Command,
     /// All but the daemons. The keeper of a nested `lock` is no daemon here, so that it learns
@@ -101,7 +103,8 @@ pub(super) struct Watch {
     has_lingered: bool,
     /// The first signal that asked the work to stop.
     stop_signal: Option<Signal>,
-    spares_daemons: bool,
+    leftovers: Rest,
+    signals_command_only: bool,
     phase: Phase,
     ending: Ending,
     had_term: Vec<Part>,
@@ -152,7 +155,8 @@ impl Watch {
             had_to_kill: false,
             has_lingered: false,
             stop_signal: None,
-            spares_daemons: true,
+            leftovers: launch.rest,
+            signals_command_only: launch.signals_command_only,
             phase: Phase::Running,
             ending: Ending::No,
             had_term: Vec::new(),
@@ -217,11 +221,6 @@ impl Watch {
         self.ending = self.ending.max(Ending::Asked);
     }
 
-    /// Spares no daemons, however the command ends.
-    pub(super) const fn end_daemons_too(&mut self) {
-        self.spares_daemons = false;
-    }
-
     /// Continues a command that has stopped alone: it would keep the lock, and the terminal too.
     pub(super) fn keep_running(&mut self) {
         self.reap();
@@ -256,7 +255,7 @@ impl Watch {
         }
         let pause = match self.phase {
             Phase::Running => self.reported.first().map_or(left, |(_, due_ns)| left_until(*due_ns)),
-            // A process that becomes a daemon causes no event.
+            // A process that becomes a daemon, and may be left, causes no event.
             Phase::Lingering { .. } => LOOK,
             Phase::Settling { until_ns } if now_ns() < until_ns && !self.rest(true).is_empty() => {
                 LOOK_AT_REST
@@ -312,7 +311,7 @@ impl Watch {
             Phase::Lingering { tell_ns } => tell_ns,
             _ => return,
         };
-        let rest = if self.may_finish() { self.rest(false) } else { Vec::new() };
+        let rest = if self.may_finish() { self.rest(self.ends_daemons()) } else { Vec::new() };
         if rest.is_empty() {
             if self.ending == Ending::No {
                 send(&Word::Exited { exit: self.exit_code() });
@@ -334,9 +333,13 @@ impl Watch {
         has_exited && self.stop_signal.is_none() && self.ending == Ending::No
     }
 
-    /// After a failure, the rest must not delay a restart or the next holder.
-    fn may_finish(&self) -> bool {
+    fn has_succeeded_by_itself(&self) -> bool {
         self.has_exited_by_itself() && self.status.map(code) == Some(0)
+    }
+
+    /// After a failure or the end of a service, the rest must not delay a restart or the next holder.
+    fn may_finish(&self) -> bool {
+        self.leftovers != Rest::Stopped && self.has_succeeded_by_itself()
     }
 
     /// Returns the command's code. That is not 0 if a signal has cut short what it left behind.
@@ -424,6 +427,9 @@ impl Watch {
 
     /// Signals the `wanted` parts of the tree, except for those that `had` the signal.
     fn signal(&mut self, signal: Signal, wanted: &[Part], had: &[Part]) {
+        let is_for_root =
+            self.signals_command_only && self.status.is_none() && ENDING.contains(&signal);
+        let wanted = if is_for_root { &[Part::Root] } else { wanted };
         let mut members = self.tree.members();
         members.retain(|member| self.is_in(wanted, member));
         let due = members.iter().filter(|member| !self.is_in(had, member));
@@ -432,8 +438,14 @@ impl Watch {
             due.partition(|member| member.is_named(NAME));
         let sleepers = if ENDING.contains(&signal) { &members[..] } else { &[] };
         awake(sleepers, || {
-            self.tree.signal(&keepers, signal);
-            self.tree.signal(&others, signal);
+            for due in [&keepers, &others] {
+                if is_for_root {
+                    // `Tree::signal` would take its whole process group.
+                    due.iter().for_each(|root| _ = kill_process(root.pid, signal));
+                } else {
+                    self.tree.signal(due, signal);
+                }
+            }
         });
         for part in wanted.iter().chain(had) {
             if signal == Signal::TERM && !self.had_term.contains(part) {
@@ -445,6 +457,7 @@ impl Watch {
     fn is_in(&self, parts: &[Part], member: &Member) -> bool {
         parts.iter().any(|part| match part {
             Part::Job => self.tree.is_at_home(member),
+            Part::Root => member.pid == self.command,
             Part::Command => {
                 member.pid == self.command || member.group.id == self.command.as_raw_pid()
             }
@@ -466,6 +479,13 @@ impl Watch {
             }
         }
         self.reported.clear();
+        if self.leftovers == Rest::Stopped && self.has_succeeded_by_itself() {
+            let daemons = self.rest(true).into_iter().filter(|member| self.tree.is_daemon(member));
+            let pids: Vec<_> = daemons.map(|daemon| daemon.pid.as_raw_pid()).collect();
+            if !pids.is_empty() {
+                send(&Word::Detached { pids });
+            }
+        }
         let wanted = if self.ends_daemons() { Part::All } else { Part::Session };
         self.signal(Signal::TERM, &[wanted], &self.had_term.clone());
         self.kill_ns.get_or_insert(after(self.grace));
@@ -473,7 +493,7 @@ impl Watch {
     }
 
     fn ends_daemons(&self) -> bool {
-        !self.spares_daemons || !self.has_exited_by_itself()
+        self.leftovers != Rest::AwaitedWithoutDaemons || !self.has_exited_by_itself()
     }
 
     fn rest(&self, with_daemons: bool) -> Vec<Member> {

@@ -18,35 +18,43 @@ use crate::{PATIENCE, eventually, is_running};
 const ANNOUNCE: &str = "echo $$ $PPID > $0.tmp; mv $0.tmp $0";
 
 /// Starts `leasehold` with a script, whose `$0` is `name`. Its messages go to `NAME.log`.
-fn start(real: &Real, name: &str, arguments: &str, script: &str) -> Process {
+pub(crate) fn start(real: &Real, name: &str, arguments: &str, script: &str) -> Process {
     let mut command = real.command(&arguments.split(' ').collect::<Vec<_>>());
     command.args(["--", "sh", "-c", &script.replace("ANNOUNCE", ANNOUNCE), name]);
     command.stderr(File::create(real.0.path().join(format!("{name}.log"))).expect("writable"));
     Process::spawn(command).expect("it starts")
 }
 
-fn read(real: &Real, name: &str) -> String {
+pub(crate) fn read(real: &Real, name: &str) -> String {
     fs::read_to_string(real.0.path().join(name)).unwrap_or_default()
 }
 
-fn exit_code(process: &mut Process) -> Option<i32> {
+pub(crate) fn exit_code(process: &mut Process) -> Option<i32> {
     process.wait(PATIENCE).expect("it ends").code()
 }
 
 /// Waits until a key has no holder, and returns whether a lock-delay has begun.
-fn ends_with_delay(real: &Real, key: &str) -> bool {
+pub(crate) fn ends_with_delay(real: &Real, key: &str) -> bool {
     eventually(key, || real.json(&["get", key])["holders_total"] == 0);
     real.json(&["get", key])["delays"] != json!([])
 }
 
 #[test]
-fn only_interrupted_work_is_followed_by_a_lock_delay() {
+fn only_a_success_skips_the_lock_delay() {
     let real = Real::start();
     let sleeps = "ANNOUNCE; exec sleep 100";
     let leaves_one = "trap '' TERM; sleep 100 & ANNOUNCE";
     for (key, options, script, signal, is_delayed) in [
-        ("fails", "--ttl 10m", "ANNOUNCE; exit 3", None, false),
-        ("stopped", "--ttl 10m", sleeps, Some(Signal::TERM), false),
+        ("succeeds", "--ttl 10m", "ANNOUNCE", None, false),
+        (
+            "obeys",
+            "--ttl 10m",
+            "trap 'exit 0' TERM; ANNOUNCE; while :; do sleep 0.1; done",
+            Some(Signal::TERM),
+            false,
+        ),
+        ("fails", "--ttl 10m", "ANNOUNCE; exit 3", None, true),
+        ("stopped", "--ttl 10m", sleeps, Some(Signal::TERM), true),
         ("crashes", "--ttl 10m", "ANNOUNCE; kill -KILL $$", None, true),
         ("orphaned", "--ttl 10m", sleeps, Some(Signal::KILL), true),
         ("stubborn", "--grace 50ms", leaves_one, Some(Signal::TERM), true),

@@ -285,13 +285,13 @@ fn several_keys_are_held_in_several_ways() {
     pipe.done(json!({"id": 2, "op": "release_all", "token": granted["token"]}));
     let each = pipe.ask(json!({"id": 3, "op": "acquire_each", "keys": ["b", "a"]}));
     assert_eq!((&each["holds"][0]["key"], &each["holds"][1]["key"]), (&json!("a"), &json!("b")));
-    let script = "echo $LEASEHOLD_KEY $LEASEHOLD_TOKEN $LEASEHOLD_TOKENS";
+    let script = "echo $LEASEHOLD_KEY $LEASEHOLD_TOKENS";
     let each = ["lock", "z", "--also", "y", "--also", "x", "--each", "--", "sh", "-c", script];
     let said = text(&run(&server, &each).stdout);
     let tokens: Vec<u64> =
         said.split_whitespace().skip(1).map(|token| token.parse().expect("a token")).collect();
     // As they were given, though the last key by its bytes was taken last.
-    assert_eq!(tokens, [tokens[3] + 2, tokens[3] + 2, tokens[3] + 1, tokens[3]], "{said}");
+    assert_eq!(tokens, [tokens[2] + 2, tokens[2] + 1, tokens[2]], "{said}");
     let output =
         exits(&server, 120, &["lock", "c", "--also", "b", "--each", "--try", "--", "true"]);
     assert!(text(&output.stderr).contains("b is held by "), "{output:?}");

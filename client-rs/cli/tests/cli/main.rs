@@ -6,6 +6,7 @@ mod bench;
 mod clocks;
 mod cluster;
 mod containers;
+mod correct_programs;
 mod elect;
 mod endings;
 mod group;

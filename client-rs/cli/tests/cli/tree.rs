@@ -205,7 +205,7 @@ fn the_commands_group_ends_when_both_processes_are_killed() {
 }
 
 #[test]
-fn only_daemons_outlive_a_normal_exit() {
+fn only_daemons_outlive_a_normal_exit_and_only_on_request() {
     let server = TestServer::start();
     let mut job = Job::start(program(&server).args(LONG).args(["--", &SPECIMEN]).args(IN_SESSION));
     let started = workers(&job);
@@ -218,7 +218,12 @@ fn only_daemons_outlive_a_normal_exit() {
     // They ignore TERM, and work that is cut short is no success.
     job.ends_entirely_with(128 + 9);
 
-    let mut job = Job::start(program(&server).args(LONG).args(["--", &SPECIMEN, "daemon"]));
+    let mut job = Job::start(program(&server).args(LONG).args([
+        "--leave-daemons",
+        "--",
+        &SPECIMEN,
+        "daemon",
+    ]));
     let workers = workers(&job);
     job.let_exit();
     assert_eq!(job.code(), Some(0));

@@ -32,7 +32,7 @@ final class Attempt {
         this.startNanos = startNanos;
         this.isForVirtualThread = isForVirtualThread;
         id = dispatcher.newId();
-        lock = new Lock(request.client, request.key, () -> dispatcher.remove(id));
+        lock = new Lock(request.client, request.key, request.hasLockDelay(), () -> dispatcher.remove(id));
         onDecision = new Signal(dispatcher.callbacks);
     }
 

@@ -2,9 +2,11 @@ package leasehold;
 
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeoutException;
 
 /** Keeps the lock of {@link Lock#call} until the future that the work has returned is complete. */
 final class FutureWork {
@@ -16,8 +18,8 @@ final class FutureWork {
 
     /** Returns what the caller gets in place of the result. */
     static <R> R follow(Lock lock, R result) {
-        lock.leaveToFuture();
         Future<?> work = (Future<?>) asFuture(result);
+        lock.leaveTo(work);
         if (!(work instanceof CompletableFuture<?> stage)) {
             lock.whenLost().thenRun(() -> work.cancel(true));
             Threads.daemon("leasehold-future", () -> await(lock, work)).start();
@@ -75,14 +77,19 @@ final class FutureWork {
     }
 
     private static CompletableFuture<Void> end(Lock lock, Throwable failure) {
-        boolean wasCancelled = failure instanceof CancellationException;
-        if (wasCancelled && lock.isLostToClose()) {
-            // Cancelled work may still be in a step for which it was promised time. The lock expires.
-            return CompletableFuture.failedFuture(lock.lost());
+        if (failure == null) {
+            return lock.releaseAsync();
         }
-        if (!lock.isLost() && (wasCancelled || failure != null && Hold.wasCutShort(failure))) {
-            lock.abandon();
+        // Somebody else has completed the future, and its task may run on any thread.
+        Throwable cause = failure instanceof CompletionException ? failure.getCause() : failure;
+        if (cause instanceof CancellationException || cause instanceof TimeoutException) {
+            if (lock.isLostToClose()) {
+                return CompletableFuture.failedFuture(lock.lost()); // The lock expires.
+            }
+            lock.checkers.addUnknown();
         }
-        return lock.closeAsync();
+        boolean wasLost = lock.isLost();
+        lock.abandonIfNeeded(failure);
+        return wasLost ? CompletableFuture.failedFuture(lock.lost()) : lock.releaseAsync();
     }
 }

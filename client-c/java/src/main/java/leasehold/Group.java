@@ -104,8 +104,8 @@ public final class Group implements AutoCloseable {
      *
      * <p>The work should return soon after {@link Partition#isStopping}. If it returns unasked, it
      * runs again after a second. If its partition is lost or its grace period ends, the work is
-     * interrupted and no longer waited for, and its exception is ignored. Work that ends with any
-     * other interrupt, or with an {@link Error}, {@linkplain Hold#abandon abandons} its partition.
+     * interrupted and no longer waited for, and its exception is ignored. Work that throws
+     * {@linkplain Hold#abandon abandons} its partition.
      *
      * @param work what to do for one partition
      * @throws ExecutionException after leaving, if work threw an {@link Error}, or an exception
@@ -245,9 +245,7 @@ public final class Group implements AutoCloseable {
             runOrRestart(partition, work);
         } catch (Throwable e) {
             fail(partition.number(), e);
-            if (Hold.wasCutShort(e)) {
-                partition.abandon();
-            }
+            partition.abandon();
         } finally {
             if (partition.markClosed()) {
                 Native.release(partition.handle, partition.isAwaited() ? Client.CONFIRMATION_MILLIS : 0);
@@ -268,7 +266,7 @@ public final class Group implements AutoCloseable {
                 throw e;
             } else {
                 onError.accept(partition, e);
-                Native.restart(partition.handle);
+                partition.giveUp(true);
             }
         }
     }

@@ -1,6 +1,7 @@
 package leasehold;
 
 import java.time.Duration;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import leasehold.Tasks.Task;
@@ -16,11 +17,15 @@ public abstract sealed class Hold permits Lock, Partition {
     /** Causes can form a cycle. */
     private static final int CAUSES_MAX = 100;
 
+    /** No hold is valid for longer without a renewal. */
+    private static final long TTL_MAX_NANOS = Duration.ofMinutes(10).toNanos();
+
     // A hold is allocated before its grant, so that neither the grant nor the loss needs heap.
     volatile long handle;
     volatile long token;
-    /** Whether work goes on in a future, on threads that nobody knows. */
-    volatile boolean hasFutureWork;
+    final Checkers checkers = new Checkers();
+    /** The future in which the work goes on, on threads that nobody knows; or null. */
+    private volatile Future<?> futureWork;
 
     /** The C library's code for that cause of a risk. */
     private static final int NO_PROGRESS = 614;
@@ -60,6 +65,9 @@ public abstract sealed class Hold permits Lock, Partition {
      */
     public long token() {
         noteUser();
+        if (!hasEnded()) {
+            checkers.addCaller();
+        }
         return token;
     }
 
@@ -87,7 +95,13 @@ public abstract sealed class Hold permits Lock, Partition {
     /** {@return {@link #remaining} in nanoseconds, without allocating} */
     public long remainingNanos() {
         noteUser();
-        return hasEnded() ? 0 : Native.remainingNanos(handle);
+        // Before the check, so that a failure on another thread either knows of this one or makes the check fail.
+        checkers.addCaller();
+        long nanos = hasEnded() ? 0 : Native.remainingNanos(handle);
+        if (nanos == 0) {
+            checkers.removeCaller();
+        }
+        return nanos;
     }
 
     /**
@@ -109,19 +123,49 @@ public abstract sealed class Hold permits Lock, Partition {
     }
 
     /**
-     * Gives the hold up after interrupted work, which may still have requests in flight. The key
+     * Gives the hold up after failed work, which may still have requests in flight. The key
      * stays taken for its {@linkplain LockRequest#lockDelay lock-delay}, and reads can list the
-     * hold for that long. Does not block.
+     * hold for that long. If another thread has checked the hold and may still run, that time begins
+     * only when the thread has stopped, or after the TTL. Does not block.
      */
     public void abandon() {
-        if (markClosed()) {
-            if (isAwaited()) {
-                Native.release(handle, Client.CONFIRMATION_MILLIS); // The JVM may halt after the close.
-            } else {
-                Native.abandon(handle);
-            }
-            cleanUp();
+        giveUp(false);
+    }
+
+    /** Like {@link #abandon}. A partition that restarts comes back to this worker after a pause. */
+    void giveUp(boolean restarts) {
+        if (!markClosed()) {
+            return;
         }
+        // A hold that a close has ended is renewed no more, but a release would still free it.
+        long promised = isLostToClose() ? TTL_MAX_NANOS : isLost() ? 0 : Native.remainingNanos(handle);
+        if (promised == 0 || !checkers.hasAnyInStep()) {
+            free(restarts);
+            return;
+        }
+        Native.outlastClose(handle);
+        try {
+            Threads.daemon("leasehold-ending", () -> freeAfterCheckers(promised, restarts)).start();
+        } catch (VirtualMachineError e) {
+            freeAfterCheckers(promised, restarts);
+        }
+    }
+
+    private void freeAfterCheckers(long promisedNanos, boolean restarts) {
+        checkers.await(promisedNanos);
+        free(restarts);
+    }
+
+    private void free(boolean restarts) {
+        if (isAwaited()) {
+            Native.release(handle, Client.CONFIRMATION_MILLIS); // The JVM may halt after the close.
+        } else {
+            if (restarts) {
+                Native.restart(handle);
+            }
+            Native.abandon(handle); // Does nothing after a restart.
+        }
+        cleanUp();
     }
 
     @Override
@@ -228,9 +272,14 @@ public abstract sealed class Hold permits Lock, Partition {
 
     /** Releases the hold if only the closer uses it. Otherwise it passes on when its work has let go. */
     private void prepareClose(Thread closer) {
+        Future<?> future = futureWork;
+        if (future != null && future.state() == Future.State.SUCCESS) {
+            Native.release(handle, 0); // Its own release may come too late for the end of the JVM.
+            return;
+        }
         Thread only = user.get();
         boolean isUsersWorkOver = only != null && !hasSeveralUsers && (only == closer || !Workers.canWork(only));
-        if (isUsersWorkOver && !workers.hasOtherThan(null) && !hasFutureWork) {
+        if (isUsersWorkOver && !workers.hasOtherThan(null) && future == null) {
             if (workers.isEmpty()) {
                 Native.release(handle, 0);
             } else {
@@ -248,8 +297,9 @@ public abstract sealed class Hold permits Lock, Partition {
     }
 
     /** Ends the interrupts of the calling thread, whose work goes on in a future. */
-    void leaveToFuture() {
-        hasFutureWork = true;
+    void leaveTo(Future<?> future) {
+        futureWork = future;
+        checkers.removeCaller();
         workers.removeCurrentThread();
     }
 
@@ -269,7 +319,7 @@ public abstract sealed class Hold permits Lock, Partition {
         return workers.close(isLost());
     }
 
-    /** Returns whether work that threw this on the current thread had no orderly end. */
+    /** Returns whether work that threw this on the current thread was ended by an interrupt or an error of the JVM. */
     static boolean wasCutShort(Throwable thrown) {
         Throwable cause = thrown;
         for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {

@@ -21,6 +21,7 @@ public final class Lock extends Hold implements AutoCloseable {
     volatile long floor;
 
     private final Client client;
+    private final boolean hasLockDelay;
     private final Signal ended;
     private final Signal wanted;
     private final Signal atRisk;
@@ -28,9 +29,10 @@ public final class Lock extends Hold implements AutoCloseable {
     private volatile boolean isWanted;
     private volatile boolean isReleaseRequested;
 
-    Lock(Client client, String key, Runnable cleanUp) {
+    Lock(Client client, String key, boolean hasLockDelay, Runnable cleanUp) {
         super(client.dispatcher, key, cleanUp);
         this.client = client;
+        this.hasLockDelay = hasLockDelay;
         ended = new Signal(client.dispatcher.callbacks);
         wanted = new Signal(client.dispatcher.callbacks);
         atRisk = new Signal(client.dispatcher.callbacks);
@@ -43,9 +45,8 @@ public final class Lock extends Hold implements AutoCloseable {
     }
 
     /**
-     * Runs work on this thread, interrupts it if the lock is lost, and closes the lock afterwards.
-     * If anything else interrupts the work, or it throws an {@link Error}, the lock is {@linkplain
-     * #abandon abandoned}.
+     * Runs work on this thread, interrupts it if the lock is lost, and releases the lock afterwards.
+     * If the work throws, the lock is {@linkplain #abandon abandoned}.
      *
      * @param <X> the work's checked exception
      * @param work what to do under the lock
@@ -64,6 +65,7 @@ public final class Lock extends Hold implements AutoCloseable {
      * <p>If the work returns an unfinished future, this returns at once, and the lock is closed when
      * that future completes. A loss cancels it. In place of a plain {@link CompletableFuture} you get
      * another one, which fails with {@link LockLostException} then. Cancelling that one frees no lock.
+     * If the work's own future is cancelled or times out, its task may still run, so the key stays taken for the TTL.
      *
      * @param <R> the type of the result
      * @param <X> the work's checked exception
@@ -216,15 +218,41 @@ public final class Lock extends Hold implements AutoCloseable {
     }
 
     /**
-     * Releases the lock, even if the thread is interrupted. Further calls do nothing.
+     * Like {@link #release}, but with the {@linkplain LockRequest#lockDelay lock-delay} if there is one,
+     * because try-with-resources closes a lock after an exception too. It then does not wait.
+     *
+     * @throws LockLostException if the lock had been lost, so that somebody else may have held it
+     */
+    @Override
+    public void close() {
+        if (needsLockDelay()) {
+            abandon();
+        }
+        release();
+    }
+
+    /** {@return a future for {@link #close}} See {@link #releaseAsync}. */
+    public CompletableFuture<Void> closeAsync() {
+        if (needsLockDelay()) {
+            abandon();
+        }
+        return releaseAsync();
+    }
+
+    private boolean needsLockDelay() {
+        return hasLockDelay && isValid();
+    }
+
+    /**
+     * Releases the lock after its work has succeeded, even if the thread is interrupted. Further calls, and a later
+     * {@link #close}, do nothing.
      *
      * <p>This waits up to 5 seconds for the cluster's confirmation, and then leaves the release to
      * the background.
      *
      * @throws LockLostException if the lock had been lost, so that somebody else may have held it
      */
-    @Override
-    public void close() {
+    public void release() {
         if (markClosed()) {
             // A virtual thread must not wait in C.
             Call<Void> call = Thread.currentThread().isVirtual() ? beginRelease() : null;
@@ -233,10 +261,10 @@ public final class Lock extends Hold implements AutoCloseable {
     }
 
     /**
-     * {@return a future for {@link #close}} The lock ends now, even if you cancel the future. The
+     * {@return a future for {@link #release}} The lock ends now, even if you cancel the future. The
      * future waits for the confirmation until the cluster has been silent for 10 seconds.
      */
-    public CompletableFuture<Void> closeAsync() {
+    public CompletableFuture<Void> releaseAsync() {
         if (!markClosed()) {
             return CompletableFuture.completedFuture(null);
         }
@@ -308,12 +336,14 @@ public final class Lock extends Hold implements AutoCloseable {
                 throw e;
             }
         }
-        close();
+        release();
         return result;
     }
 
     private <R, X extends Exception> R work(Work<? super Lock, X> work, Computation<R, X> computation)
             throws X, InterruptedException {
+        // The work begins only now, so whoever has handed the lock over is in no step.
+        checkers.clear();
         interruptOnLoss().check();
         if (computation != null) {
             return computation.compute(this);
@@ -322,12 +352,17 @@ public final class Lock extends Hold implements AutoCloseable {
         return null;
     }
 
-    /** Abandons the lock if the work had no orderly end. Throws if a loss is what made it fail. */
-    private void explain(Throwable failure) {
-        boolean wasLost = isLost();
-        if (wasLost || wasCutShort(failure)) {
+    /** Abandons the lock after a failure, unless a release would do the same and also wait for the confirmation. */
+    void abandonIfNeeded(Throwable failure) {
+        if (isLost() || hasLockDelay || wasCutShort(failure) || checkers.hasAnyInStep()) {
             abandon();
         }
+    }
+
+    /** Gives the lock up after a failure. Throws if a loss is what made the work fail. */
+    private void explain(Throwable failure) {
+        boolean wasLost = isLost();
+        abandonIfNeeded(failure);
         if (wasLost && !(failure instanceof Error || failure instanceof LockLostException)) {
             LockLostException lost = lost();
             lost.addSuppressed(failure);

@@ -111,7 +111,8 @@ public final class LockRequest {
 
     /**
      * {@return a request with a lock-delay, for resources that cannot check fencing tokens}
-     * @param delay how long nobody gets the lock after it is lost or abandoned, at most a minute
+     * @param delay how long nobody gets the lock after it is lost, abandoned, or closed without a
+     *     {@linkplain Lock#release release}; at most a minute
      */
     public LockRequest lockDelay(Duration delay) {
         return with(it -> it.lockDelayMillis = Arguments.millis("delay", delay));
@@ -221,5 +222,9 @@ public final class LockRequest {
         Options changed = options.copy();
         change.accept(changed);
         return new LockRequest(client, key, changed);
+    }
+
+    boolean hasLockDelay() {
+        return options.lockDelayMillis > 0;
     }
 }

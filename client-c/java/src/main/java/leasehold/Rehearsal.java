@@ -18,7 +18,7 @@ final class Rehearsal {
         if (isDone) {
             return;
         }
-        var lock = new Lock(client, "", () -> {});
+        var lock = new Lock(client, "", false, () -> {});
         var future = new AsyncCall<Lock>();
         var heard = CompletableFuture.allOf(lock.whenLost(), future.thenAccept(it -> {}));
         future.deliver(lock);

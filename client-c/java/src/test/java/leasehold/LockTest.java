@@ -189,9 +189,7 @@ final class LockTest extends Fixture {
     @Test
     void keepsTheKeyAfterInterruptedWorkOrMinimumHold() throws Exception {
         var delayed = client.request(key).lockDelay(Duration.ofMinutes(1));
-        assertThrows(IOException.class, () -> delayed.acquire().run(held -> {
-            throw new IOException();
-        }));
+        delayed.acquire().run(held -> {});
         assertThrows(InterruptedException.class, () -> delayed.tryAcquire().orElseThrow().run(held -> {
             throw new InterruptedException();
         }));

@@ -1,0 +1,124 @@
+package leasehold;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.Test;
+
+/** The rules for the end of work, and the correct programs that they must not hit. */
+final class EndingTest extends Fixture {
+    private final CountDownLatch begun = new CountDownLatch(1);
+    private final CountDownLatch mayEnd = new CountDownLatch(1);
+
+    private Lock delayed(String name) throws InterruptedException {
+        return client.request(name).lockDelay(Duration.ofMinutes(1)).acquire();
+    }
+
+    private void assertKept(String name) {
+        assertThrows(TimedOutException.class, () -> other.request(name).timeout(Duration.ofMillis(500)).acquire());
+    }
+
+    private void assertFreed(String name) throws InterruptedException {
+        other.request(name).timeout(Duration.ofSeconds(30)).acquire().release();
+    }
+
+    /** Ignores interrupts. */
+    private void step() {
+        begun.countDown();
+        Threads.awaitUninterruptibly(mayEnd, Long.MAX_VALUE);
+    }
+
+    @Test
+    void onlyASuccessSkipsTheLockDelay() throws Exception {
+        delayed(key).run(lock -> {});
+        assertFreed(key);
+        try (Lock lock = delayed(key)) {
+            lock.release();
+        }
+        assertFreed(key);
+        delayed(key).call(lock -> CompletableFuture.runAsync(() -> {}, CompletableFuture.delayedExecutor(
+                50, TimeUnit.MILLISECONDS))).get();
+        assertFreed(key);
+
+        assertThrows(IOException.class, () -> delayed(key).run(lock -> {
+            throw new IOException();
+        }));
+        assertKept(key);
+        delayed(key + "/closed").close();
+        assertKept(key + "/closed");
+    }
+
+    @Test
+    void aFailureKeepsTheKeyUntilAPoolsTaskHasEnded() throws Exception {
+        try (var pool = Executors.newFixedThreadPool(2)) {
+            assertThrows(IOException.class, () -> client.request(key).acquire().run(lock -> {
+                pool.execute(() -> {
+                    lock.check();
+                    step();
+                });
+                begun.await();
+                throw new IOException();
+            }));
+            assertKept(key);
+            mayEnd.countDown();
+            assertFreed(key);
+        }
+    }
+
+    @Test
+    void workThatAnotherThreadHasAcquiredFreesTheKeyWhenItFails() throws Exception {
+        Lock lock = client.request(key).acquire();
+        lock.check();
+        Future<?> work = lock.call(it -> CompletableFuture.supplyAsync(() -> {
+            it.check();
+            step();
+            throw new IllegalStateException();
+        }));
+        mayEnd.countDown();
+        assertThrows(ExecutionException.class, work::get);
+        assertFreed(key);
+    }
+
+    @Test
+    void aFutureThatIsEndedFromOutsideKeepsTheKeyForTheTtl() throws Exception {
+        try (Client brief = connect(3); var pool = Executors.newFixedThreadPool(2)) {
+            Future<?> task = brief.request(key).acquire().call(lock -> pool.submit(this::step));
+            begun.await();
+            task.cancel(true);
+            assertKept(key);
+
+            Future<?> stage = client.request(key + "/stage").acquire()
+                    .call(lock -> CompletableFuture.runAsync(this::step, pool).orTimeout(200, TimeUnit.MILLISECONDS));
+            assertThrows(ExecutionException.class, stage::get);
+            assertKept(key + "/stage");
+            assertFreed(key);
+            mayEnd.countDown();
+        }
+    }
+
+    @Test
+    void aCloseJustAfterATasksFutureHasSucceededFreesTheKey() throws Exception {
+        try (var pool = Executors.newSingleThreadExecutor()) {
+            for (int round = 0; round < 20; round++) {
+                var go = new CountDownLatch(1);
+                try (Client own = connect(600)) {
+                    Future<Long> task = own.request(key).acquire().call(lock -> pool.submit(() -> {
+                        go.await();
+                        return lock.token();
+                    }));
+                    go.countDown();
+                    task.get();
+                }
+                assertEquals(0, other.get(key).holders().size());
+            }
+        }
+    }
+}
