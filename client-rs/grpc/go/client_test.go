@@ -111,7 +111,7 @@ func TestNobodyListeningIsAnError(t *testing.T) {
 
 func TestWrongSettingsAreRefused(t *testing.T) {
 	twoInOne := Config{Gateways: []string{"127.0.0.1:1,127.0.0.1:2"}}
-	Equal(t, strings.Contains(ErrorOf(Connect(background, twoInOne)).Error(), "too many colons"), true)
+	Equal(t, strings.Contains(ErrorOf(Connect(background, twoInOne)).Error(), "its own entry"), true)
 	Fails(t, (&Config{AccessToken: "a\nb"}).complete(), "invalid_config", "one line")
 	Fails(t, (&Config{TTL: 15}).complete(), "ttl_out_of_range", "15ns")
 	if err := (&Config{TTL: 250 * time.Millisecond}).complete(); err != nil {

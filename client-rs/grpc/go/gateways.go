@@ -45,7 +45,7 @@ func openGateways(config Config, pace *pace, token *accessToken) (*gateways, err
 	for _, text := range config.Gateways {
 		if err := s.addName(text); err != nil {
 			s.close()
-			return nil, newError(err, "invalid_config", "gateway %s: %v", text, err)
+			return nil, newError(err, "invalid_config", "gateway %q must be HOST:PORT: %v", text, err)
 		}
 	}
 	go s.maintain()

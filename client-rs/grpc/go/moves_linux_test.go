@@ -285,8 +285,13 @@ func TestEveryFormOfAnAddressWorks(t *testing.T) {
 	} {
 		Fails(t, ErrorOf(Connect(ctx, Config{Gateways: []string{address}, DialOptions: refuseToDial})), "unreachable", "to "+want)
 	}
-	for _, address := range []string{"", "localhost:", "a:1:2"} {
-		Fails(t, ErrorOf(Connect(ctx, Config{Gateways: []string{address}})), "invalid_config", address)
+	for address, mistake := range map[string]string{
+		"": "empty", "localhost:": "port is missing", "a:1:2": "too many colons", "7450": "host is missing",
+		"https://gw.test:7450": "scheme", "dns:///gw.test:7450": "scheme", "unix:/run/gw": "scheme",
+		"a:7450,b:7450": "its own entry", "a:7450 b:7450": "its own entry", "a:7450?ca=ca.pem": "options",
+		"a:7450/": "path", "me@a:7450": "AccessToken", " a:7450": "white space", "a:74500": "65535", "a:port": "65535",
+	} {
+		Fails(t, ErrorOf(Connect(ctx, Config{Gateways: []string{address}})), "invalid_config", mistake)
 	}
 }
 

@@ -32,8 +32,32 @@ type name struct {
 	slowLookUps sync.Mutex  // held by the one look-up that may take long
 }
 
-// parseName accepts the same forms as gRPC's targets.
+// checkForm names the mistake in an address that has more than a host and a port.
+func checkForm(text string) error {
+	switch {
+	case strings.Contains(text, "://") || strings.HasPrefix(text, "unix:"):
+		return errors.New("leave out the scheme; Config.TLS turns encryption on")
+	case strings.Contains(text, "?"):
+		return errors.New("options belong into Config")
+	case strings.ContainsAny(text, ",;") || len(strings.Fields(text)) > 1:
+		return errors.New("each gateway needs its own entry in Config.Gateways")
+	case strings.Contains(text, "@"):
+		return errors.New("credentials belong into Config.AccessToken")
+	case strings.ContainsAny(text, "/#"):
+		return errors.New("leave out the path")
+	case strings.TrimSpace(text) != text || strings.ContainsAny(text, `"'`):
+		return errors.New("leave out white space and quotes")
+	case text != "" && strings.Trim(text, "0123456789") == "":
+		return errors.New("the host is missing")
+	}
+	return nil
+}
+
+// parseName accepts a host with or without a port, as gRPC's targets do.
 func parseName(text string) (*name, error) {
+	if err := checkForm(text); err != nil {
+		return nil, err
+	}
 	target, err := url.Parse("dns:///" + text)
 	if err != nil {
 		return nil, err
@@ -65,10 +89,16 @@ func splitHostPort(address string) (host, port string, err error) {
 	if err != nil {
 		host, port, err = net.SplitHostPort(address + ":" + defaultPort)
 	}
-	if err == nil && port == "" {
-		err = errors.New("the port is missing after the colon")
+	switch {
+	case err != nil:
+		return "", "", errors.New("it has too many colons; an IPv6 address goes into brackets, as in [::1]:7450")
+	case port == "":
+		return "", "", errors.New("the port is missing after the colon")
 	}
-	return cmp.Or(host, "localhost"), port, err
+	if number, err := net.LookupPort("tcp", port); err != nil || number == 0 {
+		return "", "", errors.New("the port must be a number from 1 to 65535")
+	}
+	return cmp.Or(host, "localhost"), port, nil
 }
 
 func isIP(host string) bool {

@@ -54,6 +54,9 @@ func race[T any](items []T, try func(T) []*Error) (all []*Error) {
 // plainCause matches the failures that need no advice.
 var plainCause = regexp.MustCompile(`dialing|from DNS|x509:`)
 
+// otherHost matches a certificate for another host, such as that of a node.
+var otherHost = regexp.MustCompile(`IP SANs|certificate is (not )?valid for`)
+
 // explain merges the failures of a probe, and names the usual mistakes.
 func (c *Client) explain(failures []*Error) *Error {
 	var reasons []string
@@ -68,6 +71,9 @@ func (c *Client) explain(failures []*Error) *Error {
 	isProxied := slices.ContainsFunc(c.gateways.names, func(n *name) bool { return n.proxied })
 	if isProxied && !failure.answered {
 		reasons = append(reasons, "HTTPS_PROXY selects a proxy: to connect directly, add the host to NO_PROXY")
+	} else if slices.ContainsFunc(reasons, otherHost.MatchString) {
+		reasons = append(reasons, "the address must be that of a gateway (leasehold-grpc), not of a node, "+
+			"and name a host in its certificate")
 	} else if isPuzzling && !failure.answered {
 		reasons = append(reasons, "the address must be that of a gateway (leasehold-grpc), not of a node")
 		if c.config.TLS == nil {
