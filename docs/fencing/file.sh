@@ -5,6 +5,7 @@
 # prints the file, also outside a lock.
 #
 # NAME.TOKEN is a version, and the highest counts; the others may be deleted at any time.
+# Before the first version, NAME itself counts, if it exists. It is never changed.
 # NAME.FLOOR.fence refuses lower tokens. NAME.TOKEN.draft-PID is a version that is being written.
 set -eu
 export LC_ALL=C
@@ -36,6 +37,7 @@ if [ $# != 0 ] || [ "${LEASEHOLD_TOKEN-}" ]; then
     done
     last=/dev/null
 fi
+if [ -e "$name" ]; then last=$name; fi
 for file in "$name".$digits; do
     if [ -e "$file" ]; then last=$file; fi
 done

@@ -5,22 +5,42 @@ CREATE TABLE IF NOT EXISTS fences (
     lowest   bigint NOT NULL    -- the lowest token that is still accepted
 );
 
--- Aborts the transaction if the fencing token is stale. A later holder ends the transactions of earlier
--- ones, so none can come between its check and its writes. For shared locks, pass the token floor.
+-- Returns the transactions that have passed this gate with a token below the floor. Each shows its token in
+-- one advisory lock, and in another that the token is for this gate.
+CREATE OR REPLACE FUNCTION fence_earlier_holders(gate bigint, floor bigint) RETURNS TABLE (pid int, xact text) AS $$
+    WITH held AS (
+        SELECT pid, virtualtransaction AS xact, objsubid AS keys, classid::bigint << 32 | objid::bigint AS id FROM pg_locks
+        WHERE locktype = 'advisory' AND granted AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    )
+    SELECT DISTINCT pid, xact FROM held AS passed JOIN held AS token USING (pid, xact) JOIN held AS proof USING (pid, xact)
+    WHERE pid <> pg_backend_pid() AND passed.id = gate
+        AND token.keys = 2 AND token.id BETWEEN 1 AND floor - 1 AND proof.id = gate # token.id
+$$ LANGUAGE sql;
+
+-- Aborts the transaction if the fencing token is stale. A later holder waits for the transactions of earlier
+-- ones, and ends those that are stuck, so none can come between its check and its writes. For shared locks, pass
+-- the token floor.
 CREATE OR REPLACE FUNCTION fence(name text, token bigint, floor bigint DEFAULT NULL) RETURNS void AS $$
 DECLARE
-    gate    bigint  := hashtextextended(name, 'fences'::regclass::oid::bigint);
-    timeout text    := current_setting('lock_timeout');
-    began   timestamptz := clock_timestamp();
-    has_xid boolean := pg_current_xact_id_if_assigned() IS NOT NULL;
-    known   bigint;
+    gate     bigint   := hashtextextended(name, 'fences'::regclass::oid::bigint);
+    role     text     := current_setting('role');
+    timeout  text     := current_setting('lock_timeout');
+    longest  interval := coalesce(nullif(timeout::interval, '0'), '1 min');
+    patience interval := least('500 ms', longest / 2, nullif(current_setting('statement_timeout')::interval, '0') / 2);
+    ends     timestamptz := clock_timestamp() + longest;
+    has_xid  boolean  := pg_current_xact_id_if_assigned() IS NOT NULL;
+    earlier  text[];
+    pause    interval;
+    denial   text;
+    known    bigint;
 BEGIN
     floor := coalesce(floor, token);
     IF (floor BETWEEN 1 AND token) IS NOT TRUE OR name IS NULL THEN
         RAISE EXCEPTION 'fence needs a name, and the token and the floor of a lock: got %, % and %', name, token, floor;
     END IF;
+    PERFORM set_config('lock_timeout', '1min', true) WHERE timeout = '0';
     -- Shows this transaction's token to its successors, even before it has committed anything.
-    PERFORM pg_advisory_xact_lock_shared(gate # token);
+    PERFORM pg_advisory_xact_lock_shared((token >> 32)::int, token::bit(32)::int), pg_advisory_xact_lock_shared(gate # token);
     -- Unlike locks of rows, advisory locks queue fairly. Whoever raises the fence passes the gate alone.
     LOOP
         known := coalesce((SELECT lowest FROM fences WHERE resource = name), 0);
@@ -29,25 +49,30 @@ BEGIN
             EXIT;
         END IF;
         EXIT WHEN pg_try_advisory_xact_lock(gate);
+        IF clock_timestamp() >= ends THEN
+            RAISE lock_not_available USING MESSAGE = format('the fence of %s stays taken (lock timeout)%s', name, ': ' || denial);
+        END IF;
+        -- Stuck is a transaction that was there before the last pause too.
         BEGIN
-            PERFORM pg_terminate_backend(pid) FROM (
-                SELECT pid FROM pg_locks, LATERAL (SELECT classid::bigint << 32 | objid::bigint) AS lock(id)
-                WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND pid <> pg_backend_pid()
-                    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-                GROUP BY pid HAVING bool_or(id = gate) AND bool_or(id # gate BETWEEN greatest(known, 1) AND floor - 1)
-            ) AS earlier_holders;
-            PERFORM set_config('lock_timeout', '100ms', true), pg_advisory_xact_lock(gate);
-            PERFORM set_config('lock_timeout', timeout, true);
+            -- After SET ROLE, only the role that has logged in may end its own connections.
+            PERFORM set_config('role', 'none', true) WHERE role <> 'none' AND NOT pg_has_role('pg_signal_backend', 'USAGE');
+            SELECT array_agg(xact) FILTER (WHERE CASE WHEN xact = ANY (earlier) THEN NOT pg_terminate_backend(pid) ELSE true END)
+                INTO earlier FROM fence_earlier_holders(gate, floor);
+            PERFORM set_config('role', role, true) WHERE role <> current_setting('role');
+        EXCEPTION WHEN insufficient_privilege THEN
+            IF denial IS NULL THEN RAISE WARNING 'waiting for an earlier holder of %, which this role may not end: %', name, SQLERRM; END IF;
+            denial := SQLERRM;
+        END;
+        -- PostgreSQL looks for a deadlock only in a wait that lasts.
+        pause := CASE WHEN earlier IS NULL OR denial IS NOT NULL THEN 2 * current_setting('deadlock_timeout')::interval ELSE patience END;
+        BEGIN
+            PERFORM set_config('lock_timeout', greatest(1, 1000 * extract(epoch FROM least(pause, ends - clock_timestamp())))::int::text, true);
+            PERFORM pg_advisory_xact_lock(gate);
             EXIT;
-        EXCEPTION
-            WHEN lock_not_available THEN  -- Another one has got in meanwhile.
-                IF timeout <> '0' AND clock_timestamp() > began + timeout::interval THEN RAISE; END IF;
-            WHEN insufficient_privilege THEN
-                RAISE WARNING 'waiting for an earlier holder of %, which this role may not end: %', name, SQLERRM;
-                PERFORM pg_advisory_xact_lock(gate);
-                EXIT;
+        EXCEPTION WHEN lock_not_available THEN
         END;
     END LOOP;
+    PERFORM set_config('lock_timeout', timeout, true);
     -- A snapshot that is older than the gate may lack the last writes of an earlier holder.
     IF known < floor AND current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
         IF has_xid OR EXISTS (

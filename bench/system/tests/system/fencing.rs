@@ -11,3 +11,4 @@ mod services;
 mod successors;
 mod support;
 mod table;
+mod waits;

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, PipeReader, Read as _, Write as _};
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
@@ -37,6 +38,16 @@ fn programs() -> Option<PathBuf> {
     dirs.find(|dir| ["initdb", "postgres", "psql"].iter().all(|name| dir.join(name).is_file()))
 }
 
+/// Returns a command for a server that runs silently in `dir`, and not as root.
+pub(crate) fn unprivileged(program: &Path, dir: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(dir).stdout(Stdio::null()).stderr(Stdio::null());
+    if geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command
+}
+
 /// A running server, which listens on a socket in its directory.
 pub(crate) struct Postgres {
     server: Process,
@@ -52,15 +63,7 @@ impl Postgres {
             return None;
         };
         let dir = tempfile::Builder::new().prefix("leasehold-").tempdir().expect("a directory");
-        let command = |name: &str| {
-            use std::os::unix::process::CommandExt as _;
-            let mut command = Command::new(programs.join(name));
-            command.current_dir(dir.path()).stdout(Stdio::null()).stderr(Stdio::null());
-            if geteuid().is_root() {
-                command.uid(NOBODY).gid(NOBODY);
-            }
-            command
-        };
+        let command = |name: &str| unprivileged(&programs.join(name), dir.path());
         if geteuid().is_root() {
             std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).expect("by root");
         }
@@ -103,7 +106,13 @@ impl Postgres {
 
     /// Opens a connection that stays open.
     pub(crate) fn session(&self, role: &str) -> Session {
+        self.session_at(role, 5432)
+    }
+
+    /// Opens one through another socket in the server's directory.
+    pub(crate) fn session_at(&self, role: &str, port: u16) -> Session {
         let mut psql = self.psql(role);
+        psql.arg(format!("--port={port}"));
         let (output, both) = std::io::pipe().expect("a pipe");
         psql.stdout(both.try_clone().expect("a descriptor")).stderr(both);
         Session { psql: psql.spawn().expect("it runs"), output: BufReader::new(output) }

@@ -88,6 +88,19 @@ fn a_file_fences() {
 }
 
 #[test]
+fn a_file_that_exists_is_the_first_version() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("plan"), "old\n").expect("writable");
+    let show = || script("file.sh", dir.path(), "plan").run().text();
+    assert_eq!(show(), "old\n");
+    for token in ["1", "2"] {
+        let mut append = script("file.sh", dir.path(), "plan");
+        append.args(["sh", "-c", "cat; echo new"]).env("LEASEHOLD_TOKEN", token).succeeds();
+    }
+    assert_eq!(show(), "old\nnew\nnew\n");
+}
+
+#[test]
 fn a_file_fences_whatever_its_name() {
     let _slot = beside_others();
     let dir = tempfile::tempdir().expect("a directory");

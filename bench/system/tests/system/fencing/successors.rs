@@ -11,12 +11,12 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::fencing::postgresql::{LEVELS, Postgres, Session};
 
-const ROLE: &str = "app";
+pub(crate) const ROLE: &str = "app";
 const HOLDERS: u64 = 12;
 const POOL: u64 = 3;
 
 /// Nothing in `payments` keeps two transactions from making the same one.
-fn start() -> Option<Postgres> {
+pub(crate) fn start() -> Option<Postgres> {
     let postgres = Postgres::start()?;
     postgres.ask(
         "CREATE ROLE app LOGIN; CREATE ROLE other LOGIN;

@@ -1,0 +1,143 @@
+//! The SQL function ends only a transaction that is stuck, and none of its waits lasts for ever.
+
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+
+use leasehold_harness::bare::until;
+use leasehold_harness::process::{Process, beside_others};
+
+use crate::fencing::postgresql::{Postgres, unprivileged};
+use crate::fencing::successors::{ROLE, start};
+use crate::fencing::support::are_installed;
+
+const POOL_PORT: u16 = 6432;
+const TAKEOVERS: u64 = 300;
+
+fn await_waiter(postgres: &Postgres) {
+    until("it waits", || postgres.ask("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1");
+}
+
+/// Starts `PgBouncer` in transaction mode, with fewer server connections than the test has clients.
+fn start_pool(postgres: &Postgres) -> Process {
+    let dir = postgres.socket_dir();
+    let settings = format!(
+        "[databases]\npostgres = host={dir} user={ROLE}\n[pgbouncer]\nlisten_addr =\nlisten_port = {POOL_PORT}\n\
+         unix_socket_dir = {dir}\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 5\n"
+    );
+    fs::write(format!("{dir}/pool.ini"), settings).expect("writable");
+    let mut pool = unprivileged(Path::new("pgbouncer"), Path::new(dir));
+    pool.arg("pool.ini");
+    let pool = Process::spawn(pool).expect("it starts");
+    until("it answers", || postgres.session_at(ROLE, POOL_PORT).run("SELECT 1;").is_ok());
+    pool
+}
+
+#[test]
+fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
+    let _slot = beside_others();
+    let Some(postgres) = &start().filter(|_| are_installed(&["pgbouncer"])) else { return };
+    let _pool = start_pool(postgres);
+    let (connect, token) = (|| postgres.session_at(ROLE, POOL_PORT), &AtomicU64::new(1));
+    let present = || Some(token.load(Ordering::Relaxed)).filter(|token| *token <= TAKEOVERS);
+    let endings: Vec<String> = thread::scope(|scope| {
+        let clients: Vec<_> = (0..8)
+            .map(|client| {
+                scope.spawn(move || {
+                    let mut session = connect();
+                    while let Some(token) = present() {
+                        // Two of them are the holder, who is soon a former one.
+                        let fence = if client < 2 {
+                            format!("SELECT fence('k', {token});")
+                        } else {
+                            String::new()
+                        };
+                        match session
+                            .run(&format!("BEGIN; {fence} SELECT pg_sleep(0.002); COMMIT;"))
+                        {
+                            Err(error) if !error.contains("has passed on") => return Some(error),
+                            _ => {}
+                        }
+                    }
+                    None
+                })
+            })
+            .collect();
+        let mut successor = connect();
+        let takeovers = (2..=TAKEOVERS + 1).map(|next| {
+            let fenced = successor.run(&format!("SELECT fence('k', {next});"));
+            token.store(next, Ordering::Relaxed);
+            fenced.err()
+        });
+        let failed: Vec<_> = takeovers.collect();
+        let ended = clients.into_iter().map(|client| client.join().expect("no panic"));
+        ended.chain(failed).flatten().collect()
+    });
+    // Only a host that has stalled makes a short transaction look stuck, and that is the holder's own.
+    let (holders, others): (Vec<_>, Vec<_>) =
+        endings.iter().partition(|it| it.contains("administrator"));
+    assert!(others.is_empty() && holders.len() <= 2, "{endings:?}");
+
+    let mut frozen = connect();
+    frozen.run("BEGIN; SELECT fence('k', 1000);").expect("it holds");
+    connect().run("SELECT fence('k', 1001);").expect("it gets in");
+    assert!(frozen.run("COMMIT;").is_err());
+}
+
+#[test]
+fn a_deadlock_between_two_calls_ends_one() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    let [mut first, mut second] = [ROLE; 2].map(|role| postgres.session(role));
+    first.run("BEGIN; SELECT fence('a', 7);").expect("it is the first");
+    second.run("BEGIN; SELECT fence('b', 7);").expect("it is the first");
+    first.send("SELECT fence('b', 7); COMMIT;");
+    second.send("SELECT fence('a', 7); COMMIT;");
+    let errors: Vec<_> =
+        [first.finish(), second.finish()].into_iter().filter_map(Result::err).collect();
+    assert!(matches!(&errors[..], [error] if error.contains("deadlock detected")), "{errors:?}");
+}
+
+#[test]
+fn a_frozen_holder_is_ended_after_set_role_and_under_a_short_time_limit() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    postgres.ask("CREATE ROLE service LOGIN IN ROLE app");
+    let [mut frozen, mut successor] = ["service"; 2].map(|role| postgres.session(role));
+    frozen.run("SET ROLE app; BEGIN; SELECT fence('k', 1);").expect("it holds");
+    let settings = "SELECT current_user, current_setting('lock_timeout');";
+    let fenced = successor.run(&format!("SET ROLE app; BEGIN; SELECT fence('k', 2); {settings}"));
+    assert_eq!(fenced.as_deref(), Ok("app|0"));
+    assert!(frozen.run("COMMIT;").is_err());
+    let hurried = "SET statement_timeout = '900ms'; SELECT fence('k', 3);";
+    until("it gets in", || postgres.session("service").run(hurried).is_ok());
+}
+
+#[test]
+fn a_holder_that_may_not_be_ended_makes_its_successor_fail_with_the_cause() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    let (mut frozen, mut successor) = (postgres.session("other"), postgres.session(ROLE));
+    frozen.run("BEGIN; SELECT fence('k', 1);").expect("it holds");
+    let error =
+        successor.run("SET lock_timeout = '2s'; SELECT fence('k', 2);").expect_err("it gives up");
+    assert!(error.contains("stays taken (lock timeout): "), "{error}");
+}
+
+#[test]
+fn a_transaction_with_many_resources_is_not_taken_for_an_earlier_holder() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    let token = 1_u64 << 62;
+    let [mut first, mut second] = [ROLE; 2].map(|role| postgres.session(role));
+    let all = format!(
+        "BEGIN; SELECT count(fence('r' || n, {token})) FROM generate_series(1, 1000) AS n;"
+    );
+    first.run(&all).expect("it is the first");
+    second.send(&format!("SELECT fence('r1', {token});"));
+    await_waiter(&postgres);
+    // Longer than the function's patience.
+    first.run("SELECT pg_sleep(3); COMMIT;").expect("it lives");
+    second.finish().expect("it has the same token");
+}
