@@ -127,7 +127,7 @@ fn slow_a_program_below_a_script_gets_term_at_once_and_the_whole_grace() {
     worker.signal(Signal::TERM).unwrap();
     assert_eq!(exit_code(&mut worker), Some(0));
     assert_eq!(read(&real, "checkpoint"), "1\n");
-    assert!(!ends_with_delay(&real, "g/{group}/0"));
+    assert!(ends_with_delay(&real, "g/{group}/0"), "the script has died of TERM");
 }
 
 #[test]
