@@ -1,6 +1,7 @@
 //! `Client`: the connection to a cluster.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_protocol::command::Command;
@@ -32,9 +33,9 @@ use crate::timer;
 use crate::users::Caller;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
 
-/// Pages of listings that are requested at a time. They leave most of the open calls to others.
-const PAGES_MAX: usize = 4096;
-/// No page is read ahead while this many are in flight. A lock's answer waits behind them, on the link and in the client.
+/// Pages of listings that are requested at a time. A lock's answer waits behind them, on the link and in the client.
+const PAGES_MAX: usize = 256;
+/// No page is read ahead while this many are in flight.
 const PAGES_WITH_AHEAD_MAX: usize = 16;
 
 /// A client's thread that is later than this, at its start or at a deadline, counts as starved.
@@ -82,6 +83,8 @@ pub(crate) struct ClientInner {
     shards: u32,
     /// See `PAGES_MAX`.
     pages: Semaphore,
+    /// Counts the pages that have arrived.
+    pub(crate) pages_read: AtomicU64,
     /// The client's own thread, which goes on for a moment to send the last releases.
     worker: Option<Arc<Worker>>,
 }
@@ -145,8 +148,14 @@ impl Client {
         if let Some(cluster) = &config.cluster {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }
-        let mut inner =
-            ClientInner { engine, config, shards: 0, pages: Semaphore::new(PAGES_MAX), worker };
+        let mut inner = ClientInner {
+            engine,
+            config,
+            shards: 0,
+            pages: Semaphore::new(PAGES_MAX),
+            pages_read: AtomicU64::new(0),
+            worker,
+        };
         let connected = tokio::select! {
             biased;
             connected = inner.answer(Core::connect) => connected,
@@ -403,9 +412,22 @@ impl ClientInner {
         self.worker.as_deref().map(Worker::id)
     }
 
-    /// Waits until a listing may ask for a page. Each page before it is answered or fails within a call's time limit.
-    pub(crate) async fn room_for_page(&self) -> SemaphorePermit<'_> {
-        self.pages.acquire().await.expect("nothing closes it")
+    /// Waits until a listing may ask for a page, for as long as the cluster answers those before it.
+    pub(crate) async fn room_for_page(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        let mut room = std::pin::pin!(self.pages.acquire());
+        loop {
+            let read = self.pages_read.load(Ordering::Relaxed);
+            tokio::select! {
+                biased;
+                room = &mut room => return Ok(room.expect("nothing closes it")),
+                () = self.time_limit(self.config.timing().call) => {}
+            }
+            if self.pages_read.load(Ordering::Relaxed) == read {
+                return Err(Failure::unreachable(
+                    "the cluster has answered none of this client's earlier listings",
+                ));
+            }
+        }
     }
 
     /// Returns room for a page that a listing can do without, if few are in flight.

@@ -18,6 +18,10 @@ refuse() {
     exit 1
 }
 
+# A lock of several keys may leave these unset.
+if [ "${LEASEHOLD_TOKENS-}" ]; then
+    : "${LEASEHOLD_TOKEN:?set it to the right one of LEASEHOLD_TOKENS}" "${LEASEHOLD_FLOOR:?set it to the right one of LEASEHOLD_FLOORS}"
+fi
 if [ $# != 0 ] || [ "${LEASEHOLD_TOKEN-}" ]; then
     token=$(printf '%019d' "${LEASEHOLD_TOKEN:?run this under a lock}")
     floor=$(printf '%019d' "${LEASEHOLD_FLOOR:-$LEASEHOLD_TOKEN}")
@@ -43,5 +47,7 @@ for file in "$name".$digits; do
 done
 if [ $# = 0 ]; then exec cat "${last:?$name was never written}"; fi
 
+# A version is as private as the one before.
+if [ -f "$last" ] && [ "$(stat -Lc %a "$last")" != "$(stat -Lc %a /dev/fd/5)" ]; then chmod "$(stat -Lc %a "$last")" /dev/fd/5; fi
 "$@" < "$last" >&5
 mv "$draft" "$name.$token" || { [ -e "$draft" ] || refuse; exit 1; }

@@ -5,18 +5,6 @@ CREATE TABLE IF NOT EXISTS fences (
     lowest   bigint NOT NULL    -- the lowest token that is still accepted
 );
 
--- Returns the transactions that have passed this gate with a token below the floor. Each shows its token in
--- one advisory lock, and in another that the token is for this gate.
-CREATE OR REPLACE FUNCTION fence_earlier_holders(gate bigint, floor bigint) RETURNS TABLE (pid int, xact text) AS $$
-    WITH held AS (
-        SELECT pid, virtualtransaction AS xact, objsubid AS keys, classid::bigint << 32 | objid::bigint AS id FROM pg_locks
-        WHERE locktype = 'advisory' AND granted AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    )
-    SELECT DISTINCT pid, xact FROM held AS passed JOIN held AS token USING (pid, xact) JOIN held AS proof USING (pid, xact)
-    WHERE pid <> pg_backend_pid() AND passed.id = gate
-        AND token.keys = 2 AND token.id BETWEEN 1 AND floor - 1 AND proof.id = gate # token.id
-$$ LANGUAGE sql;
-
 -- Aborts the transaction if the fencing token is stale. A later holder waits for the transactions of earlier
 -- ones, and ends those that are stuck, so none can come between its check and its writes. For shared locks, pass
 -- the token floor.
@@ -30,6 +18,9 @@ DECLARE
     ends     timestamptz := clock_timestamp() + longest;
     has_xid  boolean  := pg_current_xact_id_if_assigned() IS NOT NULL;
     earlier  text[];
+    awaited  text[];
+    holder   record;
+    acting   text;
     pause    interval;
     denial   text;
     known    bigint;
@@ -39,7 +30,7 @@ BEGIN
         RAISE EXCEPTION 'fence needs a name, and the token and the floor of a lock: got %, % and %', name, token, floor;
     END IF;
     PERFORM set_config('lock_timeout', '1min', true) WHERE timeout = '0';
-    -- Shows this transaction's token to its successors, even before it has committed anything.
+    -- Shows this transaction's token to its successors, even before it has committed anything, and that it is for this gate.
     PERFORM pg_advisory_xact_lock_shared((token >> 32)::int, token::bit(32)::int), pg_advisory_xact_lock_shared(gate # token);
     -- Unlike locks of rows, advisory locks queue fairly. Whoever raises the fence passes the gate alone.
     LOOP
@@ -52,17 +43,40 @@ BEGIN
         IF clock_timestamp() >= ends THEN
             RAISE lock_not_available USING MESSAGE = format('the fence of %s stays taken (lock timeout)%s', name, ': ' || denial);
         END IF;
-        -- Stuck is a transaction that was there before the last pause too.
-        BEGIN
-            -- After SET ROLE, only the role that has logged in may end its own connections.
-            PERFORM set_config('role', 'none', true) WHERE role <> 'none' AND NOT pg_has_role('pg_signal_backend', 'USAGE');
-            SELECT array_agg(xact) FILTER (WHERE CASE WHEN xact = ANY (earlier) THEN NOT pg_terminate_backend(pid) ELSE true END)
-                INTO earlier FROM fence_earlier_holders(gate, floor);
-            PERFORM set_config('role', role, true) WHERE role <> current_setting('role');
-        EXCEPTION WHEN insufficient_privilege THEN
-            IF denial IS NULL THEN RAISE WARNING 'waiting for an earlier holder of %, which this role may not end: %', name, SQLERRM; END IF;
-            denial := SQLERRM;
-        END;
+        awaited := earlier;
+        earlier := NULL;
+        FOR holder IN
+            WITH held AS (
+                SELECT pid, virtualtransaction AS xact, objsubid AS keys, classid::bigint << 32 | objid::bigint AS id FROM pg_locks
+                WHERE locktype = 'advisory' AND granted AND pid <> pg_backend_pid()
+                    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+            ), stale AS (
+                SELECT pid, xact, id FROM held WHERE keys = 2 AND id BETWEEN 1 AND floor - 1
+                INTERSECT SELECT pid, xact, id # gate FROM held
+            )
+            SELECT pid, xact FROM stale INTERSECT SELECT pid, xact FROM held WHERE id = gate
+        LOOP
+            -- Stuck is only a transaction that was there before the last pause too.
+            IF (holder.xact = ANY (awaited)) IS NOT TRUE THEN
+                earlier := earlier || holder.xact;
+                CONTINUE;
+            END IF;
+            -- After SET ROLE, it may take the role that has logged in to end its own connections.
+            FOREACH acting IN ARRAY ARRAY[role, 'none'] LOOP
+                BEGIN
+                    PERFORM set_config('role', acting, true) WHERE acting <> role;
+                    PERFORM pg_terminate_backend(holder.pid);
+                    PERFORM set_config('role', role, true) WHERE acting <> role;
+                    denial := NULL;
+                    EXIT;
+                EXCEPTION WHEN insufficient_privilege THEN
+                    denial := coalesce(denial, SQLERRM);
+                END;
+            END LOOP;
+            IF denial IS NOT NULL THEN
+                RAISE WARNING 'waiting for an earlier holder of %, which this role may not end: %', name, denial;
+            END IF;
+        END LOOP;
         -- PostgreSQL looks for a deadlock only in a wait that lasts.
         pause := CASE WHEN earlier IS NULL OR denial IS NOT NULL THEN 2 * current_setting('deadlock_timeout')::interval ELSE patience END;
         BEGIN

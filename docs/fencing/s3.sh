@@ -55,6 +55,10 @@ put() {
 
 check() { ((token >= lowest)) || fail "token $token is refused: the lock has passed on"; }
 
+# A lock of several keys may leave these unset.
+if [ "${LEASEHOLD_TOKENS-}" ]; then
+    : "${LEASEHOLD_TOKEN:?set it to the right one of LEASEHOLD_TOKENS}" "${LEASEHOLD_FLOOR:?set it to the right one of LEASEHOLD_FLOORS}"
+fi
 get
 if (($#)) || [[ ${LEASEHOLD_TOKEN-} ]]; then
     token=${LEASEHOLD_TOKEN:?run this under a lock}

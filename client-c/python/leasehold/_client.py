@@ -19,7 +19,7 @@ from . import _arguments, _library, _waiting
 from ._arguments import File, data, milliseconds, text
 from ._calls import Call, Reading
 from ._errors import Error
-from ._endings import is_failure
+from ._endings import end_after_ended_threads, is_failure
 from ._events import Dispatcher, Event
 from ._group import Group
 from ._keys import Key
@@ -445,6 +445,7 @@ def _close_all() -> None:
     # An exception that has ended the program is still there.
     closer = Closer.here(is_exiting=True, has_failed=hasattr(sys, "last_exc"))
     end = time.monotonic() + _EXIT_SECONDS
+    end_after_ended_threads()
     for client, dispatcher in _open.copy().items():
         _close(client, milliseconds("timeout", max(0, end - time.monotonic())), closer)
         dispatcher.join()

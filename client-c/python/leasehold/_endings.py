@@ -1,6 +1,7 @@
 """How a lock is given up after its work has failed."""
 
 import contextlib
+import os
 import signal
 import time
 import traceback
@@ -14,6 +15,10 @@ from ._users import Users
 _LOOK_EVERY = 0.01
 # No lock is valid for longer than this many seconds without a renewal.
 _TTL_MAX = 600
+
+# By its handle, each lock that is kept for other threads, with what ends it.
+_kept: dict[int, tuple[Users, Callable[[], None]]] = {}
+os.register_at_fork(after_in_child=_kept.clear)
 
 
 def is_failure(error: BaseException | None) -> bool:
@@ -48,7 +53,7 @@ def end_after_threads(dispatcher: Dispatcher, handle: int, users: Users, end: Ca
     def wait() -> None:
         while users.has_thread_in_step() and time.monotonic() < promised_until:
             time.sleep(_LOOK_EVERY)
-        finish()
+        _end_kept(handle)
 
     if not users.has_thread_in_step():
         finish()
@@ -56,6 +61,20 @@ def end_after_threads(dispatcher: Dispatcher, handle: int, users: Users, end: Ca
     # A lock that a close has ended is renewed no more, but `end` would still free it.
     promised_until = time.monotonic() + (_library.remaining_ns(handle) / 1e9 or _TTL_MAX)
     dispatcher.held[handle] = users
+    _kept[handle] = users, finish
     # If no thread can be started, the program is ending, and its close takes over.
     with contextlib.suppress(RuntimeError):
         _waiting.start(wait)
+
+
+def end_after_ended_threads() -> None:
+    """Ends the locks whose threads have let go, before the end of the program overtakes the next look at them."""
+    for handle, (users, _) in _kept.copy().items():
+        if not users.has_thread_in_step():
+            _end_kept(handle)
+
+
+def _end_kept(handle: int) -> None:
+    with _waiting.delaying_exit():
+        if (kept := _kept.pop(handle, None)) is not None:
+            kept[1]()

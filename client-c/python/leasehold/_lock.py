@@ -190,9 +190,9 @@ class Lock(_library.HasHandle):
         If another thread has checked the lock and may still run, the lock passes on only when that
         thread has stopped, or after the `ttl`. A `with` block does all this itself after an exception.
         """
+        users = self._users  # Another thread may acquire this object at once.
         with self._releasing(is_abandoned=True) as handle:
-            self._handle = ctypes.c_uint64()
-            end_after_threads(self._dispatcher, handle, self._users, abandon)
+            end_after_threads(self._dispatcher, handle, users, abandon)
 
     @property
     def token(self) -> int:
@@ -450,6 +450,8 @@ class Lock(_library.HasHandle):
         handle, turn = self._handle.value, self._turns[0]
         self._is_abandoned = is_abandoned
         try:
+            if is_abandoned:
+                self._handle = ctypes.c_uint64()  # The handle may stay valid, but checks must fail.
             self._vacate(turn)
             yield handle
         except BaseException:
@@ -480,7 +482,7 @@ class Lock(_library.HasHandle):
     def _vacate(self, turn: Turn) -> None:
         """Makes this object free for another use."""
         self._is_acquired = self.at_risk = False
-        self._dispatcher.held.pop(self._handle.value, None)
+        self._dispatcher.held.pop(turn.handle.value, None)
         self._wake_listeners()
         self._dispatcher.remove(self._options.user)
         turn.is_busy = False

@@ -4,8 +4,13 @@ import asyncio
 import contextlib
 import sys
 import threading
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NamedTuple
+
+# The modules that run one task after the other on a thread.
+_POOLS = ("threading", "concurrent.futures.", "multiprocessing.pool", "anyio.", "asgiref.")
+
+type _Task = tuple[int, CodeType]
 
 
 def current_task() -> asyncio.Task[Any] | None:
@@ -32,12 +37,14 @@ def _living_threads() -> frozenset[int | None]:
     return frozenset(thread.ident for thread in threading.enumerate())
 
 
-def _is_between_tasks(innermost: FrameType | None) -> bool:
-    """Whether a thread belongs to a ThreadPoolExecutor, as under `asyncio.to_thread`, and runs no task."""
-    if innermost is None:
-        return False
-    place = innermost.f_globals.get("__name__"), innermost.f_code.co_name
-    return place == ("concurrent.futures.thread", "_worker")
+def _task_of(innermost: FrameType | None) -> _Task | None:
+    """The outermost call of a thread that is no part of a pool. A reference to its frame would keep its variables alive."""
+    task, frame = None, innermost
+    while frame is not None:
+        if not str(frame.f_globals.get("__name__")).startswith(_POOLS):
+            task = id(frame), frame.f_code
+        frame = frame.f_back
+    return task
 
 
 class Users:
@@ -48,28 +55,35 @@ class Users:
 
     def __init__(self, task: asyncio.Task[Any] | None, *, is_in_block: bool) -> None:
         self._acquirer = threading.get_ident()
-        # The threads that may be in a step: their last check has succeeded.
-        self._in_step: set[int] = set()
+        # The threads whose last check has succeeded, each with the task that it ran then, if that is known.
+        self._in_step: dict[int, _Task | None] = {}
         self.is_in_block = is_in_block
         self._task = task
 
     def note_check(self, *, is_held: bool) -> None:
         """Call it with True before a check, and with False if that has failed."""
-        (self._in_step.add if is_held else self._in_step.discard)(threading.get_ident())
+        thread = threading.get_ident()
+        if not is_held:
+            self._in_step.pop(thread, None)
+        else:
+            # The acquirer's own checks are the frequent ones, and it mostly ends the work itself.
+            self._in_step[thread] = None if thread == self._acquirer else _task_of(sys._getframe())
 
     def has_thread_in_step(self) -> bool:
         """Whether another thread may still be in a step. One that is not is forgotten, and so is the caller."""
-        self._in_step.discard(threading.get_ident())
+        self._in_step.pop(threading.get_ident(), None)
         if self._in_step:
-            living, frames = _living_threads(), sys._current_frames()
-            for thread in self._in_step.copy():
-                if thread not in living or _is_between_tasks(frames.get(thread)):
-                    self._in_step.discard(thread)
+            # In this order, a task that checks meanwhile is not taken for one that has ended.
+            known, living, frames = self._in_step.copy(), _living_threads(), sys._current_frames()
+            for thread, task in known.items():
+                has_moved_on = task is not None and thread in frames and _task_of(frames[thread]) != task
+                if (thread not in living or has_moved_on) and self._in_step.get(thread) is task:
+                    self._in_step.pop(thread, None)
         return bool(self._in_step)
 
     def may_work_after(self, closer: Closer) -> bool:
         """Whether work may go on under the lock."""
-        if not closer.other_threads.isdisjoint(self._in_step | {self._acquirer}):
+        if not closer.other_threads.isdisjoint([self._acquirer, *self._in_step.copy()]):
             return True
         task = self._task
         has_other_task = task is not None and task is not closer.task and not task.done()

@@ -4,11 +4,13 @@ import asyncio
 import contextlib
 import os
 import signal
+import subprocess
 import sys
 import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 from unittest import mock
 
 import leasehold
@@ -31,6 +33,20 @@ def ends_with_delay(client, key):
 def becomes_free(client, key):
     with client.lock(key, wait=PATIENCE / 2):
         return True
+
+
+EXITS_AFTER_ITS_THREAD = """
+import sys, threading, time, leasehold
+begun = threading.Event()
+def work(lock):
+    while lock.remaining:
+        begun.set()
+        time.sleep(0.2)
+with leasehold.connect(ttl=600) as client, client.lock(sys.argv[1]) as lock:
+    threading.Thread(target=work, args=[lock]).start()
+    begun.wait()
+    sys.exit(3)
+"""
 
 
 class Threads(unittest.TestCase):
@@ -77,6 +93,24 @@ class Threads(unittest.TestCase):
                 list(pool.map(step, [lock] * 8))
             self.assertTrue(becomes_free(self.other, "correct/pool"))
 
+    def test_a_finished_task_frees_the_key_also_in_a_busy_pool_of_another_kind(self):
+        is_over = threading.Event()
+        with ThreadPool(1) as pool:
+            with self.assertRaises(OSError), self.client.lock("correct/busy") as lock:
+                pool.apply(lambda: lock.token)
+                pool.apply_async(is_over.wait)
+                raise OSError
+            self.assertTrue(becomes_free(self.other, "correct/busy"))
+            is_over.set()
+
+    def test_threads_that_share_an_object_abandon_it_in_turn(self):
+        self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
+        sys.setswitchinterval(1e-6)
+        lock = self.client.lock("correct/shared")
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(lambda _: lock.acquire().abandon(), range(200)))
+        self.assertTrue(becomes_free(self.other, "correct/shared"))
+
     def start_loop(self, hold):
         """Starts a thread that outlives its work. Returns the event that ends its present step."""
         begun, may_go_on, is_over = threading.Event(), threading.Event(), threading.Event()
@@ -100,6 +134,12 @@ class Threads(unittest.TestCase):
         self.assertTrue(ends_with_delay(self.other, "correct/step"))
         may_go_on.set()
         self.assertTrue(becomes_free(self.other, "correct/step"))
+
+    def test_a_program_that_exits_when_its_thread_has_noticed_frees_the_key(self):
+        for _ in range(6):
+            ended = subprocess.run([sys.executable, "-B", "-c", EXITS_AFTER_ITS_THREAD, "correct/exit"], check=False)
+            self.assertEqual(ended.returncode, 3)
+            self.assertTrue(becomes_free(self.other, "correct/exit"))
 
     def test_a_failed_partition_waits_for_another_thread(self):
         steps = []

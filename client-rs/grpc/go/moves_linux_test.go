@@ -285,9 +285,10 @@ func TestEveryFormOfAnAddressWorks(t *testing.T) {
 	} {
 		Fails(t, ErrorOf(Connect(ctx, Config{Gateways: []string{address}, DialOptions: refuseToDial})), "unreachable", "to "+want)
 	}
+	Fails(t, ErrorOf(Connect(ctx, Config{Gateways: []string{"127.0.0.1"}, DialOptions: refuseToDial})), "unreachable", "without a port")
 	for address, mistake := range map[string]string{
 		"": "empty", "localhost:": "port is missing", "a:1:2": "too many colons", "7450": "host is missing",
-		"https://gw.test:7450": "scheme", "dns:///gw.test:7450": "scheme", "unix:/run/gw": "scheme",
+		"https://gw.test:7450": "scheme", "dns:///gw.test:7450": "scheme", "unix:/run/gw": "no Unix socket",
 		"a:7450,b:7450": "its own entry", "a:7450 b:7450": "its own entry", "a:7450?ca=ca.pem": "options",
 		"a:7450/": "path", "me@a:7450": "AccessToken", " a:7450": "white space", "a:74500": "65535", "a:port": "65535",
 	} {

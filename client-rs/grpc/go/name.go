@@ -35,14 +35,16 @@ type name struct {
 // checkForm names the mistake in an address that has more than a host and a port.
 func checkForm(text string) error {
 	switch {
-	case strings.Contains(text, "://") || strings.HasPrefix(text, "unix:"):
+	case strings.HasPrefix(text, "unix:"):
+		return errors.New("a gateway has no Unix socket")
+	case strings.Contains(text, "://"):
 		return errors.New("leave out the scheme; Config.TLS turns encryption on")
 	case strings.Contains(text, "?"):
-		return errors.New("options belong into Config")
+		return errors.New("options belong in Config")
 	case strings.ContainsAny(text, ",;") || len(strings.Fields(text)) > 1:
 		return errors.New("each gateway needs its own entry in Config.Gateways")
 	case strings.Contains(text, "@"):
-		return errors.New("credentials belong into Config.AccessToken")
+		return errors.New("credentials belong in Config.AccessToken")
 	case strings.ContainsAny(text, "/#"):
 		return errors.New("leave out the path")
 	case strings.TrimSpace(text) != text || strings.ContainsAny(text, `"'`):
@@ -107,6 +109,10 @@ func isIP(host string) bool {
 }
 
 func (n *name) hostPort() string { return net.JoinHostPort(n.host, n.port) }
+
+func (n *name) lacksPort() bool {
+	return n.port == defaultPort && !strings.HasSuffix(n.text, ":"+defaultPort)
+}
 
 func (n *name) needsLookUps() bool { return !n.proxied && !isIP(n.host) }
 

@@ -80,6 +80,9 @@ func (c *Client) explain(failures []*Error) *Error {
 			reasons = append(reasons, "if the gateway uses TLS, set Config.TLS")
 		}
 	}
+	if slices.ContainsFunc(c.gateways.names, (*name).lacksPort) && !failure.answered {
+		reasons = append(reasons, "an address without a port means port "+defaultPort+", but a gateway's default is 7450")
+	}
 	failure.Message, failure.OutcomeUnknown = "cannot connect: "+strings.Join(reasons, "; "), false
 	return failure
 }

@@ -317,7 +317,7 @@ impl HoldCell {
         self.is_left_to_monitors.load(Ordering::SeqCst)
     }
 
-    pub(super) fn work(&self) -> Work {
+    pub(crate) fn work(&self) -> Work {
         let states =
             [Work::Unknown, Work::Running, Work::Finished, Work::Failed, Work::Interrupted];
         states[usize::from(self.work.load(Ordering::Acquire))]

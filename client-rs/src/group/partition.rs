@@ -242,7 +242,7 @@ impl Tenure {
     /// Returns whether the work has ended unasked.
     pub(super) async fn run(self) -> Result<bool, Error> {
         let Self { number, request, grace, out, mut stop, worker } = self;
-        let guard = tokio::select! {
+        let mut guard = tokio::select! {
             biased;
             _ = &mut stop => return Ok(false),
             granted = request => granted?,
@@ -290,6 +290,10 @@ impl Tenure {
             }
         }
         let is_unasked = !monitor.is_stopping();
+        monitor.hold.retract();
+        if monitor.hold.has_failed() && guard.leave_to_monitors() {
+            return Ok(is_unasked);
+        }
         // If this fails, the lock was lost, or the library keeps trying.
         let _ = guard.release().await;
         Ok(is_unasked)

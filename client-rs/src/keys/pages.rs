@@ -12,6 +12,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::future::poll_fn;
 use std::ops::ControlFlow;
 use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use futures_core::future::BoxFuture;
@@ -214,8 +215,10 @@ impl<'a> Reader<'a> {
         // A stale listing must work in an outage, when the others keep their room.
         let needs_room = room.is_none() && *freshness != Freshness::Stale;
         let reply = async move {
-            let _room = if needs_room { Some(client.inner.room_for_page().await) } else { room };
-            read(client, shard, request).await
+            let _room = if needs_room { Some(client.inner.room_for_page().await?) } else { room };
+            let page = read(client, shard, request).await?;
+            client.inner.pages_read.fetch_add(1, Relaxed);
+            Ok(page)
         };
         self.in_flight.push_back(Page {
             is_ahead: skip > 0,

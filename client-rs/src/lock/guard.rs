@@ -443,7 +443,10 @@ impl Guard {
     }
 
     /// Ends the hold after a failure. Returns whether its release now waits for the users of its monitors.
-    fn leave_to_monitors(&mut self) -> bool {
+    pub(crate) fn leave_to_monitors(&mut self) -> bool {
+        if self.is_told_of_failures() {
+            return false;
+        }
         let Some(let_go) = self.monitor.end_under_monitors() else { return false };
         self.released = true;
         let (client, session, op) = (Arc::clone(&self.client), self.session.take(), self.op);

@@ -78,6 +78,10 @@ impl HoldMonitor {
         self.cell.note_work(work);
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.cell.work() == Work::Failed
+    }
+
     /// See `HoldCell::note_drop`.
     pub(crate) fn note_drop(&self) {
         self.cell.note_drop();
@@ -162,8 +166,9 @@ impl HoldMonitor {
         }
     }
 
+    /// Takes back what its checks have promised.
     #[inline]
-    fn retract(&self) {
+    pub(crate) fn retract(&self) {
         if self.has_promised.load(Ordering::Relaxed)
             && self.has_promised.swap(false, Ordering::Relaxed)
         {

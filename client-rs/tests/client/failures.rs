@@ -104,6 +104,23 @@ async fn a_partition_gets_its_lock_delay_unless_its_work_has_succeeded() {
 }
 
 #[tokio::test]
+async fn a_failed_partition_waits_for_a_step_of_another_thread() {
+    let cluster = one_node();
+    let client = cluster.client().await;
+    let mut worker = client.group("g", 1).ttl(TTL).join().await.unwrap();
+    let partition = worker.next().await.unwrap().unwrap();
+    let (key, token, monitor) =
+        (partition.key().to_owned(), partition.token(), partition.monitor());
+    let in_step =
+        tokio::task::spawn_blocking(move || (monitor.remaining(), monitor)).await.unwrap();
+    partition.restart();
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert_eq!(client.get(&*key).await.unwrap().info.holders[0].token, token);
+    drop(in_step);
+    assert!(worker.next().await.unwrap().unwrap().token() > token);
+}
+
+#[tokio::test]
 async fn a_dropped_guard_waits_for_a_step_of_another_thread_also_through_a_close() {
     let cluster = one_node();
     let client = cluster.client().await;

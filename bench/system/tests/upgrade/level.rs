@@ -21,7 +21,7 @@ fn ask(rig: &mut Rig, version: Version, line: &str) -> String {
 
 fn token(rig: &mut Rig, version: Version) -> u64 {
     let said =
-        ask(rig, version, "lock token --ttl 2s --wait 1m --timeout 1m -- printenv LEASEHOLD_TOKEN");
+        ask(rig, version, "lock token --ttl 5s --wait 1m --timeout 1m -- printenv LEASEHOLD_TOKEN");
     said.lines().find_map(|line| line.parse().ok()).expect(&said)
 }
 
@@ -86,7 +86,8 @@ fn the_last_release_refuses_switched_data_but_restores_any_backup_above_its_toke
     restart(&mut rig, Version::Old);
     assert!(!rig.cluster.wait_exit(1, PATIENCE).expect("it ends").success());
     assert!(rig.cluster.log(1).contains("version 6"), "{}", rig.cluster.log(1));
-    restart(&mut rig, Version::New);
+    rig.select(Version::New);
+    rig.cluster.spawn(1).expect("it starts");
     rig.cluster.wait_ready(PATIENCE).expect("it is ready");
     assert!(ask(&mut rig, Version::New, "get daily").contains("exclusive"));
 

@@ -21,7 +21,6 @@ const TOKEN: &str = "LEASEHOLD_TOKEN";
 const TOKENS: &str = "LEASEHOLD_TOKENS";
 const FLOOR: &str = "LEASEHOLD_FLOOR";
 const FLOORS: &str = "LEASEHOLD_FLOORS";
-const SLOTS: &str = "LEASEHOLD_SLOTS";
 
 /// Variables that the command gets.
 pub(super) type Environment = Vec<(String, String)>;
@@ -44,7 +43,7 @@ pub(super) fn environment(order: &Order, grant: &Grant) -> Environment {
     }
     if order.takes_permits() {
         let slots: Vec<_> = grant.slots.iter().map(u32::to_string).collect();
-        variables.push((SLOTS, slots.join(" ")));
+        variables.push(("LEASEHOLD_SLOTS", slots.join(" ")));
     }
     variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
@@ -100,7 +99,7 @@ pub(in super::super) fn exec(
     };
     let mut command = Command::new(&program);
     // Those of an outer lock do not protect this key.
-    for name in [TOKEN, TOKENS, FLOOR, FLOORS, SLOTS] {
+    for name in [TOKEN, TOKENS, FLOOR, FLOORS] {
         command.env_remove(name);
     }
     let error = hand_down(command.args(arguments).envs(environment)).exec();

@@ -306,7 +306,7 @@ enum Word {
     /// The tree is being ended, because the lock ends.
     Ending { ending: Ending },
     /// The command has exited, but these processes that it has started still keep the lock.
-    Lingering { pids: Vec<i32> },
+    Lingering { pids: Vec<i32>, has_daemons: bool },
     /// A service's command has exited with 0 by itself, and these daemons of it are being stopped.
     Detached { pids: Vec<i32> },
     /// The work has ended while the lock was valid. What it has left behind is being ended.

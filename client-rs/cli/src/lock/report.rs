@@ -19,10 +19,11 @@ pub(super) fn note_failure(json: bool, error: &Value, next_step: Option<&str>) {
 }
 
 /// Names the processes for which the lock is kept although the command has exited.
-pub(super) fn note_lingering(json: bool, pids: &[i32]) {
+pub(super) fn note_lingering(json: bool, pids: &[i32], has_daemons: bool) {
+    let advice =
+        if has_daemons { ". To let daemons outlive the lock, add --leave-daemons" } else { "" };
     let text = format!(
-        "the command has exited, and the lock is kept until the processes that it started end: {}. To \
-         let daemons outlive the lock, add --leave-daemons",
+        "the command has exited, and the lock is kept until the processes that it started end: {}{advice}",
         list(pids)
     );
     note(json, &json!({ "event": "lingering", "pids": pids }), &text);

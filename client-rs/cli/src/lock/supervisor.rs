@@ -389,7 +389,10 @@ impl Running {
                 let text = format!("{who} requests the release within {within}: {why}");
                 note(self.json, &object, &format!("{text}; the command gets TERM"));
             }
-            Word::Lingering { pids } if !self.is_quiet => note_lingering(self.json, &pids),
+            // A daemon may never end, so even a quiet job must tell.
+            Word::Lingering { pids, has_daemons } if has_daemons || !self.is_quiet => {
+                note_lingering(self.json, &pids, has_daemons)
+            }
             Word::Detached { pids } => note_detached(self.json, &pids),
             Word::Ending { ending } => self.note_ending(ending),
             Word::Exited { exit } => self.exit = Some(exit).filter(|_| self.ending == Ending::No),

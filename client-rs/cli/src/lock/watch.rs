@@ -321,7 +321,11 @@ impl Watch {
         }
         let is_due = tell_ns.is_some_and(|tell_ns| tell_ns <= now_ns());
         if is_due {
-            send(&Word::Lingering { pids: rest.iter().map(|it| it.pid.as_raw_pid()).collect() });
+            let pids = rest.iter().map(|it| it.pid.as_raw_pid()).collect();
+            send(&Word::Lingering {
+                pids,
+                has_daemons: rest.iter().any(|it| self.tree.is_daemon(it)),
+            });
         }
         self.has_lingered = true;
         self.phase = Phase::Lingering { tell_ns: tell_ns.filter(|_| !is_due) };

@@ -42,7 +42,8 @@ fn a_partition_starts_again_although_its_command_has_left_a_helper() {
 #[test]
 fn a_job_includes_its_daemons_unless_it_says_otherwise() {
     let real = Real::start();
-    let (mut job, daemon) = leaving(&real, "whole", "lock whole --ttl 10m", "setsid", "true");
+    let (mut job, daemon) =
+        leaving(&real, "whole", "lock whole --ttl 10m --quiet", "setsid", "true");
     eventually("it says how to leave them", || {
         read(&real, "whole.log").contains("--leave-daemons")
     });
@@ -65,7 +66,7 @@ fn a_job_includes_its_daemons_unless_it_says_otherwise() {
 #[test]
 fn a_script_that_ends_the_tree_of_its_server_ends_at_once() {
     let real = Real::start();
-    let ends_it = "trap \"kill -TERM -$!\" EXIT";
+    let ends_it = r#"trap "kill -TERM $! -$! 2>/dev/null || true" EXIT"#;
     let (mut job, server) = leaving(&real, "k", "lock k --ttl 10m", "setsid", ends_it);
     assert_eq!(exit_code(&mut job), Some(0));
     assert!(!is_running(server));
@@ -92,7 +93,7 @@ fn a_command_that_stops_its_children_itself_can_get_the_signal_alone() {
 #[test]
 fn no_variable_has_a_number_that_is_wrong_for_one_of_the_keys() {
     let real = Real::start();
-    let show = "echo ${LEASEHOLD_TOKEN:+token} ${LEASEHOLD_FLOOR:+floor} ${LEASEHOLD_SLOTS:+slots}";
+    let show = "echo ${LEASEHOLD_TOKEN:+token} ${LEASEHOLD_FLOOR:+floor}";
     for (options, expected) in [
         ("", "token floor"),
         (" --also {t}b", "token floor"),
@@ -102,7 +103,7 @@ fn no_variable_has_a_number_that_is_wrong_for_one_of_the_keys() {
         let line = format!("lock {{t}}a{options}");
         let mut command = real.command(&line.split(' ').collect::<Vec<_>>());
         // As under an outer lock.
-        command.envs(["TOKEN", "FLOOR", "SLOTS"].map(|name| (format!("LEASEHOLD_{name}"), "1")));
+        command.envs(["TOKEN", "FLOOR"].map(|name| (format!("LEASEHOLD_{name}"), "1")));
         let output = command.args(["--", "sh", "-c", show]).output().expect("it runs");
         assert_eq!(crate::text(&output.stdout).trim(), expected, "{line}");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -91,6 +91,7 @@ fn a_file_fences() {
 fn a_file_that_exists_is_the_first_version() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("plan"), "old\n").expect("writable");
+    fs::set_permissions(dir.path().join("plan"), fs::Permissions::from_mode(0o600)).expect("ours");
     let show = || script("file.sh", dir.path(), "plan").run().text();
     assert_eq!(show(), "old\n");
     for token in ["1", "2"] {
@@ -98,6 +99,11 @@ fn a_file_that_exists_is_the_first_version() {
         append.args(["sh", "-c", "cat; echo new"]).env("LEASEHOLD_TOKEN", token).succeeds();
     }
     assert_eq!(show(), "old\nnew\nnew\n");
+    let of_several_keys =
+        script("file.sh", dir.path(), "plan").env("LEASEHOLD_TOKENS", "3 4").run();
+    assert!(of_several_keys.text().contains("the right one of LEASEHOLD_TOKENS"));
+    let version = fs::metadata(dir.path().join(format!("plan.{:019}", 2))).expect("it exists");
+    assert_eq!(version.permissions().mode() & 0o777, 0o600);
 }
 
 #[test]

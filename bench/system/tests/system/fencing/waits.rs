@@ -115,6 +115,21 @@ fn a_frozen_holder_is_ended_after_set_role_and_under_a_short_time_limit() {
 }
 
 #[test]
+fn a_frozen_holder_is_ended_through_a_wrapper_of_another_role() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    postgres.ask(
+        "CREATE ROLE service LOGIN IN ROLE app;
+         CREATE FUNCTION guard(token bigint) RETURNS void SECURITY DEFINER AS $$ SELECT fence('k', token) $$ LANGUAGE sql;
+         ALTER FUNCTION guard OWNER TO service;",
+    );
+    let [mut frozen, mut successor] = ["service"; 2].map(|role| postgres.session(role));
+    frozen.run("SET ROLE app; BEGIN; SELECT guard(1);").expect("it holds");
+    assert_eq!(successor.run("SET ROLE app; SELECT guard(2);"), Ok(String::new()));
+    assert!(frozen.run("COMMIT;").is_err());
+}
+
+#[test]
 fn a_holder_that_may_not_be_ended_makes_its_successor_fail_with_the_cause() {
     let _slot = beside_others();
     let Some(postgres) = start() else { return };

@@ -2,6 +2,7 @@ package leasehold;
 
 import java.util.Arrays;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 
@@ -10,16 +11,17 @@ import java.util.concurrent.locks.LockSupport;
  * the hold under none of them. Every doubt counts as a step. The first thread needs no heap.
  */
 final class Checkers {
-    /** A check looks through them all. */
-    private static final int FURTHER_MAX = 64;
+    /** Up to this many further threads, those that have ended are not looked for. */
+    private static final int PRUNE_AT_MIN = 64;
     private static final long LOOK_EVERY_NANOS = TimeUnit.MILLISECONDS.toNanos(10);
-    private static final Thread[] NONE = {};
     /** Where the threads of the JDK's pools wait for their next task. */
     private static final Set<String> BETWEEN_TASKS = Set.of(
             "java.util.concurrent.ThreadPoolExecutor.getTask", "java.util.concurrent.ForkJoinPool.awaitWork");
 
     private volatile Thread first;
-    private volatile Thread[] further = NONE;
+    /** Null until a second thread checks. */
+    private volatile Set<Thread> further;
+    private int pruneAt = PRUNE_AT_MIN;
     private volatile boolean hasUnknown;
 
     void addCaller() {
@@ -40,22 +42,23 @@ final class Checkers {
 
     synchronized void clear() {
         first = null;
-        further = NONE;
+        further = null;
         hasUnknown = false;
     }
 
     /** Whether a thread other than the caller may be in a step. Those that are not are forgotten. */
     boolean hasAnyInStep() {
+        Set<Thread> others = further;
         try {
             removeCaller();
             forgetIfIdle(first);
-            for (Thread thread : further) {
-                forgetIfIdle(thread);
+            if (others != null) {
+                others.forEach(this::forgetIfIdle);
             }
         } catch (VirtualMachineError e) {
             // Those that remain count.
         }
-        return hasUnknown || first != null || further.length > 0;
+        return hasUnknown || first != null || others != null && !others.isEmpty();
     }
 
     /** Waits until none is in a step, at most this long. */
@@ -67,15 +70,8 @@ final class Checkers {
     }
 
     private boolean has(Thread thread) {
-        if (first == thread) {
-            return true;
-        }
-        for (Thread other : further) {
-            if (other == thread) {
-                return true;
-            }
-        }
-        return false;
+        Set<Thread> others = further;
+        return first == thread || others != null && others.contains(thread);
     }
 
     private synchronized void add(Thread thread) {
@@ -84,11 +80,14 @@ final class Checkers {
             return;
         }
         try {
-            Thread[] living = Arrays.stream(further).filter(Thread::isAlive).toArray(Thread[]::new);
-            Thread[] all = Arrays.copyOf(living, living.length + 1);
-            all[living.length] = thread;
-            further = all;
-            hasUnknown |= all.length > FURTHER_MAX;
+            if (further == null) {
+                further = ConcurrentHashMap.newKeySet();
+            }
+            further.add(thread);
+            if (further.size() > pruneAt) {
+                further.removeIf(other -> !other.isAlive());
+                pruneAt = Math.max(PRUNE_AT_MIN, 2 * further.size());
+            }
         } catch (VirtualMachineError e) {
             hasUnknown = true;
         }
@@ -101,12 +100,8 @@ final class Checkers {
         synchronized (this) {
             if (first == thread) {
                 first = null;
-                return;
-            }
-            try {
-                further = Arrays.stream(further).filter(other -> other != thread).toArray(Thread[]::new);
-            } catch (VirtualMachineError e) {
-                // It goes on counting.
+            } else if (further != null) {
+                further.remove(thread);
             }
         }
     }

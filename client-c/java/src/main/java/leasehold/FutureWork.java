@@ -16,6 +16,13 @@ final class FutureWork {
         return asFuture(result) instanceof Future<?> future && !future.isDone();
     }
 
+    /** Applies the rules for a failure if the result is a future that has failed already. */
+    static void judgeFinished(Lock lock, Object result) {
+        if (asFuture(result) instanceof Future<?> future && future.state() != Future.State.SUCCESS) {
+            lock.abandonIfNeeded(future.isCancelled() ? new CancellationException() : future.exceptionNow());
+        }
+    }
+
     /** Returns what the caller gets in place of the result. */
     static <R> R follow(Lock lock, R result) {
         Future<?> work = (Future<?>) asFuture(result);
@@ -70,7 +77,7 @@ final class FutureWork {
             work.get();
             end(lock, null);
         } catch (ExecutionException e) {
-            end(lock, e.getCause());
+            end(lock, e); // Whatever its cause, the task has ended.
         } catch (CancellationException | InterruptedException e) {
             end(lock, e);
         }

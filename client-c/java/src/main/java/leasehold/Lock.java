@@ -330,6 +330,9 @@ public final class Lock extends Hold implements AutoCloseable {
                 check();
                 return FutureWork.follow(this, result);
             }
+            if (isValid()) {
+                FutureWork.judgeFinished(this, result);
+            }
         } catch (Throwable e) {
             try (Lock lock = this) {
                 lock.explain(e);

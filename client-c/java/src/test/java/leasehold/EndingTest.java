@@ -52,6 +52,8 @@ final class EndingTest extends Fixture {
             throw new IOException();
         }));
         assertKept(key);
+        delayed(key + "/failed").call(lock -> CompletableFuture.failedFuture(new IOException()));
+        assertKept(key + "/failed");
         delayed(key + "/closed").close();
         assertKept(key + "/closed");
     }
@@ -71,6 +73,25 @@ final class EndingTest extends Fixture {
             mayEnd.countDown();
             assertFreed(key);
         }
+    }
+
+    @Test
+    void aFailureFreesTheKeyIfAllOfManyThreadsHaveEnded() throws Exception {
+        assertThrows(IOException.class, () -> client.lock(key).run(lock -> {
+            var checked = new CountDownLatch(200);
+            try (var threads = Executors.newVirtualThreadPerTaskExecutor()) {
+                for (int count = 0; count < 200; count++) {
+                    threads.submit(() -> {
+                        lock.check();
+                        checked.countDown();
+                        checked.await();
+                        return null;
+                    });
+                }
+            }
+            throw new IOException();
+        }));
+        assertFreed(key);
     }
 
     @Test
