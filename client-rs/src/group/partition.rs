@@ -291,11 +291,17 @@ impl Tenure {
         }
         let is_unasked = !monitor.is_stopping();
         monitor.hold.retract();
-        if monitor.hold.has_failed() && guard.leave_to_monitors() {
+        if monitor.hold.work() == Work::Failed && guard.leave_to_monitors() {
             return Ok(is_unasked);
         }
-        // If this fails, the lock was lost, or the library keeps trying.
-        let _ = guard.release().await;
+        let is_held_back = guard.is_followed_by_delay();
+        tokio::select! {
+            biased;
+            // If this fails, the lock was lost, or the library keeps trying.
+            _ = guard.release() => {}
+            // A worker that leaves ends its session, and the cluster then keeps the lock-delay.
+            () = worker.closed(), if is_held_back => {}
+        }
         Ok(is_unasked)
     }
 }

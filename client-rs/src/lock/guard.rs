@@ -195,14 +195,19 @@ impl Guard {
     /// Waits for the confirmation only if nothing holds the release back.
     async fn release_after_failure(mut self) -> Result<(), Error> {
         self.monitor.note_work(Work::Failed);
-        let is_delayed = self.client.engine.enter(|inner, _| inner.core.has_lock_delay(self.op));
-        if !self.leave_to_monitors() && !is_delayed {
+        if !self.leave_to_monitors() && !self.is_followed_by_delay() {
             return self.release().await;
         }
         match self.state() {
             HoldState::Lost(cause) => Err(self.ended_early(&[], Some(cause))),
             _ => Ok(()),
         }
+    }
+
+    /// Whether its work has not succeeded, and it has a lock-delay.
+    pub(crate) fn is_followed_by_delay(&self) -> bool {
+        matches!(self.monitor.work(), Work::Failed | Work::Interrupted)
+            && self.client.engine.enter(|inner, _| inner.core.has_lock_delay(self.op))
     }
 
     fn ended_early(&self, keys: &[Vec<u8>], cause: Option<LossCause>) -> Error {

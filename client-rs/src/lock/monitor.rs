@@ -78,8 +78,8 @@ impl HoldMonitor {
         self.cell.note_work(work);
     }
 
-    pub(crate) fn has_failed(&self) -> bool {
-        self.cell.work() == Work::Failed
+    pub(crate) fn work(&self) -> Work {
+        self.cell.work()
     }
 
     /// See `HoldCell::note_drop`.

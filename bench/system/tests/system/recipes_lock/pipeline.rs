@@ -126,7 +126,7 @@ fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     let _slot = process::beside_others();
     let (cluster, leader, mut wire) = crate::steady::at_leader(bare::calm());
     bare::until("it has begun, has its members and has the new rules", || {
-        bare::own_status(&cluster, leader).is_some_and(|it| it.applied_revision.0 == 4)
+        bare::own_status(&cluster, leader).is_some_and(|it| it.applied_revision.0 >= 4)
     });
 
     let founded = Command::Member(MemberCommand::Found(founders(&mut wire)));
@@ -137,11 +137,12 @@ fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     let acquire = leases[0].acquire(1, "base", 0);
     let first = bare::outcome(&mut wire, &acquire);
     let Outcome::Granted(grant) = first else { panic!("no grant: {first:?}") };
-    let mut oracle = Oracle::new(Token(grant.token.0 - 1));
+    let mut oracle = Oracle::new(Token(0));
     oracle.apply(RequestId(0), &founded);
     for to in [Level::V2, Level::V3] {
         oracle.apply(RequestId(0), &Command::Upgrade { to });
     }
+    oracle.apply(RequestId(0), &Command::RaiseTokens { to: Token(grant.token.0 - 1) });
     let mut told = Vec::new();
     for request in [&open, &acquire] {
         told.push(oracle.apply(RequestId(0), command_of(request)));

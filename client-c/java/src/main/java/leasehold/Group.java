@@ -152,8 +152,7 @@ public final class Group implements AutoCloseable {
     /**
      * Leaves the group, and waits until all partitions are handed over, even if the thread is
      * interrupted. This suits a shutdown hook. The work itself should call {@link #leave} instead,
-     * because it would wait here for its own grace period. If a partition is abandoned meanwhile,
-     * the worker also waits out the lock-delay.
+     * because it would wait here for its own grace period.
      */
     @Override
     public void close() {
