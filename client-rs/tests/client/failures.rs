@@ -12,13 +12,16 @@ const TTL: Duration = Duration::from_mins(10);
 const DELAY: Duration = Duration::from_mins(1);
 
 fn one_node() -> Cluster {
-    Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap()
+    Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a node")
 }
 
 /// Waits until a key has no holder, and returns whether a lock-delay has begun.
 async fn ends_with_delay(client: &Client, key: &str) -> bool {
-    crate::eventually(key, async || client.get(key).await.unwrap().info.holders.is_empty()).await;
-    !client.get(key).await.unwrap().info.delays.is_empty()
+    crate::eventually(key, async || {
+        client.get(key).await.expect("it answers").info.holders.is_empty()
+    })
+    .await;
+    !client.get(key).await.expect("it answers").info.delays.is_empty()
 }
 
 /// Checks the lock on another thread, which then stays in a step until the sender is dropped.
@@ -26,11 +29,11 @@ fn begin_step(guard: &Guard) -> (mpsc::Sender<()>, JoinHandle<()>) {
     let (monitor, (end, ended), (begun, has_begun)) =
         (guard.monitor(), mpsc::channel(), mpsc::channel());
     let step = thread::spawn(move || {
-        begun.send(monitor.remaining()).unwrap();
-        ended.recv().unwrap_err();
+        begun.send(monitor.remaining()).expect("the test waits");
+        ended.recv().expect_err("nothing is sent");
         assert!(monitor.remaining().is_zero());
     });
-    assert!(!has_begun.recv().unwrap().is_zero());
+    assert!(!has_begun.recv().expect("it has checked").is_zero());
     (end, step)
 }
 
@@ -86,9 +89,9 @@ async fn a_partition_gets_its_lock_delay_unless_its_work_has_succeeded() {
         drop(worker);
         partition.stopping().await;
         if has_succeeded {
-            partition.finish()
+            partition.finish();
         } else {
-            drop(partition)
+            drop(partition);
         }
         let is_over = async || {
             let info = client.get(&*key).await.unwrap().info;

@@ -114,7 +114,10 @@ fn a_trusted_certificate_counts_unless_its_settings_limit_it() {
         match certificates(format!("{ONE}{second}")) {
             Ok(found) => assert!(is_accepted && found == "oneone 0\u{1}x", "{settings}: {found}"),
             Err(why) => {
-                assert!(!is_accepted && why.starts_with("certificate 2 is a TRUSTED"), "{settings}")
+                assert!(
+                    !is_accepted && why.starts_with("certificate 2 is a TRUSTED"),
+                    "{settings}"
+                );
             }
         }
     }

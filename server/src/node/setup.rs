@@ -21,6 +21,7 @@ use crate::watch::Sizes;
 
 /// A node's identity and settings, the same for all its cores.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Setup {
     /// This node.
     pub me: BirthMember,

@@ -85,6 +85,10 @@ impl<E: Env> Shard<E> {
 
     /// Lets the leader refuse a command that needs later rules than the shard has.
     #[inline]
+    #[expect(
+        clippy::result_large_err,
+        reason = "a refusal is sent as it is, like those of the other checks"
+    )]
     pub(super) fn check_level(&self, command: &Command) -> Result<(), Reply> {
         let needed = level_needed(command);
         if needed <= self.level() { Ok(()) } else { Err(self.lacks(needed, command)) }

@@ -44,7 +44,9 @@ fn put_images_back(cluster: &mut Cluster, starting: &[u64]) {
     for id in ids {
         fs::rename(image(cluster, id), cluster.data_dir(id)).expect("moved");
     }
-    starting.iter().for_each(|id| cluster.spawn(*id).expect("it starts"));
+    for id in starting {
+        cluster.spawn(*id).expect("it starts");
+    }
 }
 
 #[test]

@@ -445,7 +445,7 @@ impl Watch {
             for due in [&keepers, &others] {
                 if is_for_root {
                     // `Tree::signal` would take its whole process group.
-                    due.iter().for_each(|root| _ = kill_process(root.pid, signal));
+                    let _ = due.first().map(|root| kill_process(root.pid, signal));
                 } else {
                     self.tree.signal(due, signal);
                 }

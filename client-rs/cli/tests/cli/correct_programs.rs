@@ -8,8 +8,8 @@ use crate::real::{Real, kill};
 use crate::{eventually, is_running};
 
 /// Starts a process that writes its id to the file `$0-left`, and waits for that.
-const HELPER: &str = r#"sh -c 'echo $$ > $0.tmp; mv $0.tmp $0; exec sleep 100' $0-left &
-    until [ -e $0-left ]; do sleep 0.01; done"#;
+const HELPER: &str = r"sh -c 'echo $$ > $0.tmp; mv $0.tmp $0; exec sleep 100' $0-left &
+    until [ -e $0-left ]; do sleep 0.01; done";
 
 /// Starts a script that leaves a helper behind. Returns the helper's id too.
 fn leaving(real: &Real, key: &str, arguments: &str, launcher: &str, then: &str) -> (Process, i32) {

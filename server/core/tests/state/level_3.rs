@@ -14,7 +14,7 @@ const SECRET: Secret = Secret([1; 16]);
 
 fn apply(state: &mut State, command: &Command) -> Outcome {
     let outcome = state.apply(0, command, &mut Vec::new());
-    assert_eq!(through_snapshot(state).unwrap().digest(), state.digest());
+    assert_eq!(through_snapshot(state).expect("it is read back").digest(), state.digest());
     outcome
 }
 
@@ -58,8 +58,8 @@ fn resize(state: &mut State, limit: u32) {
 
 fn backup(state: &State) -> State {
     let mut decoder = Decoder::redacted();
-    Encoder::redacted(state).for_each(|chunk| decoder.feed(&chunk).unwrap());
-    decoder.finish().unwrap()
+    Encoder::redacted(state).for_each(|chunk| decoder.feed(&chunk).expect("a valid chunk"));
+    decoder.finish().expect("a whole state")
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub struct Open {
 
 /// What the running cluster says of itself.
 #[derive(Deserialize)]
-struct Cluster {
+struct Seen {
     cluster_id: String,
     /// 0 if it grants locks.
     quarantine_ms: u32,
@@ -54,7 +54,7 @@ impl Open {
     pub fn run(&self) -> Result<String, Failure> {
         let dir = Directory::open(&self.place.dir)?;
         let (note, timeout) = (note(&dir), format!("--timeout={}ms", self.timeout.as_millis()));
-        let cluster: Cluster = self.call.run(&dir, &["end-quarantine", "--look", &timeout])?;
+        let cluster: Seen = self.call.run(&dir, &["end-quarantine", "--look", &timeout])?;
         let id = &cluster.cluster_id;
         // Before the opening, so that an interrupted command can be repeated for this cluster alone.
         if cluster.may_be_new { note.bind(id) } else { note.spend() }.map_err(at(note.path()))?;
