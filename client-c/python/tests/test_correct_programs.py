@@ -175,7 +175,7 @@ class Threads(unittest.TestCase):
             with frozen():
                 reads = [pool.submit(self.client.get, "correct/outage") for _ in range(100)]
                 time.sleep(1)
-            self.assertEqual([read.result().holders for read in reads], [()] * 100)
+            self.assertEqual([read.result().holders for read in reads], [[]] * 100)
             handles = [call.args[0] for call in waits.call_args_list if call.args[1] == _library.FOREVER]
         self.assertEqual(len(handles), 100)
 

@@ -57,8 +57,7 @@ fn sent_and_refused(recording: &Recording) -> (BTreeSet<u8>, BTreeSet<u8>) {
         let subkind = envelope::open(body).filter(|_| *kind == peer::ENVELOPE).map(|it| it.0);
         let is_allowed = match (index, subkind) {
             (0, _) => subkind == Some(CAPABILITIES),
-            (_, None) => true,
-            (_, Some(CAPABILITIES)) => true,
+            (_, None | Some(CAPABILITIES)) => true,
             (_, Some(DEADLINES)) => announced.contains(Capabilities::DEADLINES),
             (_, Some(SNAPSHOT_PLACE)) => announced.contains(Capabilities::SNAPSHOT_PLACE),
             (_, Some(CANVASS)) => announced.contains(Capabilities::CANVASS),

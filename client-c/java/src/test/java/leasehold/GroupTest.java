@@ -72,14 +72,14 @@ final class GroupTest extends Fixture {
     }
 
     @Test
-    void waitsOutTheLockDelayAfterAnError() throws Exception {
-        var failedAt = new CompletableFuture<Long>();
-        var group = client.group(key, 1).lockDelay(Duration.ofSeconds(1)).onError((partition, e) -> {});
+    void leavesTheLockDelayToTheClusterAfterAnError() throws Exception {
+        var failed = new CompletableFuture<String>();
+        var group = client.group(key, 1).lockDelay(Duration.ofMinutes(1)).onError((partition, e) -> {});
         assertThrows(ExecutionException.class, () -> group.run(partition -> {
-            failedAt.complete(System.nanoTime());
+            failed.complete(partition.key());
             throw new StackOverflowError();
         }));
-        assertTrue(System.nanoTime() - failedAt.get() > TimeUnit.MILLISECONDS.toNanos(900));
+        assertEquals(1, other.get(failed.get()).delays());
     }
 
     @Test
