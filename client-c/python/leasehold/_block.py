@@ -41,7 +41,8 @@ class Block:
     def cancel(self) -> None:
         """Stops the work."""
         if not self._was_cancelled:
-            self._was_cancelled = self._task.cancel()
+            # The reader of a generator sees this, if it is outside the block just now.
+            self._was_cancelled = self._task.cancel(f"the lock {self._key!r} was lost")
 
     def check(self) -> None:
         """Raises RuntimeError if the block has outlived its task."""

@@ -573,6 +573,8 @@ def _end(handle: int, end: Callable[[], None]) -> None:
 
 def _report(loss: Error, error: BaseException | None) -> None:
     """Raises the loss, unless the block has an exception of its own, which then names it."""
+    if error is not None and isinstance(loss, Inherited):
+        return  # A forked child leaves its parent's block.
     if error is None or not is_failure(error):
         raise loss
     if not isinstance(error, LockLost):

@@ -23,7 +23,7 @@ class Losses(unittest.IsolatedAsyncioTestCase):
         self.node = enter(self, TestNode())
         self.client = self.node.connect()
 
-    async def test_a_block_in_a_generator_is_refused_before_it_takes_the_lock(self):
+    async def test_a_loss_stops_the_reader_of_a_generator_with_a_block(self):
         @contextlib.asynccontextmanager
         async def wrapped(lock):
             async with lock:
@@ -39,14 +39,15 @@ class Losses(unittest.IsolatedAsyncioTestCase):
             async with context:
                 yield "row"
 
-        async def upper(source):
-            async for row in source:
-                yield row.upper()
+        async def read(context):
+            async with contextlib.aclosing(rows(context)) as source:
+                async for _ in source:
+                    self.node.lose("stream")
+                    await asyncio.sleep(PATIENCE)
 
         for wrap in (lambda lock: lock, wrapped):
-            with self.assertRaisesRegex(RuntimeError, "(?s)generator.*async for item"):
-                async for row in upper(rows(wrap(self.client.lock("stream")))):
-                    self.fail(row)
+            with self.assertRaisesRegex(asyncio.CancelledError, "the lock 'stream' was lost"):
+                await asyncio.ensure_future(read(wrap(self.client.lock("stream"))))
             self.assertFalse(is_held(self.client, "stream"))
         for wrap in (wrapped, stacked):
             with self.assertRaises(leasehold.LockLost):
@@ -77,7 +78,7 @@ class Losses(unittest.IsolatedAsyncioTestCase):
                     await asyncio.wait_for(entering, PATIENCE)
                     self.node.lose("job")
                     await asyncio.sleep(PATIENCE)
-        with self.assertRaisesRegex(RuntimeError, "wait=seconds"):
+        with self.assertRaisesRegex(RuntimeError, "ends before the block does"):
             await asyncio.gather(self.client.lock("job").__aenter__())
 
     async def test_a_block_that_outlives_its_task_fails_without_a_loss(self):
@@ -89,10 +90,10 @@ class Losses(unittest.IsolatedAsyncioTestCase):
             return await stack.enter_async_context(self.client.lock("job"))
 
         lock = await asyncio.ensure_future(take())
-        self.assertIn("wait=seconds", str((await reports.get())["exception"]))
-        self.assertRaisesRegex(RuntimeError, "wait=seconds", lock.check)
+        self.assertIn("ends before the block does", str((await reports.get())["exception"]))
+        self.assertRaisesRegex(RuntimeError, "ends before the block does", lock.check)
         self.assertTrue(is_held(self.node.connect(), "job"))
-        with self.assertRaisesRegex(RuntimeError, "wait=seconds"):
+        with self.assertRaisesRegex(RuntimeError, "ends before the block does"):
             await stack.aclose()
         self.assertFalse(is_held(self.client, "job"))
 

@@ -75,7 +75,10 @@ final class FutureWork {
     private static void await(Lock lock, Future<?> work) {
         try {
             work.get();
-            end(lock, null);
+            // See the close in Hold.end.
+            synchronized (lock.checkers) {
+                end(lock, null);
+            }
         } catch (ExecutionException e) {
             end(lock, e); // Whatever its cause, the task has ended.
         } catch (CancellationException | InterruptedException e) {

@@ -258,7 +258,12 @@ public abstract sealed class Hold permits Lock, Partition {
         boolean isClientClosing = code == ErrorCode.BAD_HANDLE;
         boolean isFirst = reason.compareAndSet(0, isClientClosing ? ErrorCode.SESSION_CLOSED : code);
         // Also the second caller, who may be about to close the C client.
-        if (isClientClosing && isLostToClose()) {
+        if (isClientClosing && futureWork != null && futureWork.state() == Future.State.SUCCESS) {
+            // Its own release may come too late. One that has begun must reach the C library before the close.
+            synchronized (checkers) {
+                Native.release(handle, 0);
+            }
+        } else if (isClientClosing && isLostToClose()) {
             prepareClose(dispatcher.closer);
         }
         if (isFirst) {
@@ -272,14 +277,9 @@ public abstract sealed class Hold permits Lock, Partition {
 
     /** Releases the hold if only the closer uses it. Otherwise it passes on when its work has let go. */
     private void prepareClose(Thread closer) {
-        Future<?> future = futureWork;
-        if (future != null && future.state() == Future.State.SUCCESS) {
-            Native.release(handle, 0); // Its own release may come too late for the end of the JVM.
-            return;
-        }
         Thread only = user.get();
         boolean isUsersWorkOver = only != null && !hasSeveralUsers && (only == closer || !Workers.canWork(only));
-        if (isUsersWorkOver && !workers.hasOtherThan(null) && future == null) {
+        if (isUsersWorkOver && !workers.hasOtherThan(null) && futureWork == null) {
             if (workers.isEmpty()) {
                 Native.release(handle, 0);
             } else {

@@ -128,7 +128,7 @@ final class EndingTest extends Fixture {
     @Test
     void aCloseJustAfterATasksFutureHasSucceededFreesTheKey() throws Exception {
         try (var pool = Executors.newSingleThreadExecutor()) {
-            for (int round = 0; round < 20; round++) {
+            for (int round = 0; round < 100; round++) {
                 var go = new CountDownLatch(1);
                 try (Client own = connect(600)) {
                     Future<Long> task = own.request(key).acquire().call(lock -> pool.submit(() -> {
