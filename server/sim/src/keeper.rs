@@ -2,6 +2,7 @@
 //! over the wire and from any node. Each is checked completely, and against what the nodes applied.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -119,9 +120,13 @@ impl Keeper {
         }
         let base = Token(self.cluster.born.token_base);
         let (mut token, mut leases, mut last_lease) = (base, 0, 0);
+        let (mut granted_at, mut with_events) = (0, BTreeSet::new());
         for event in self.cluster.ledger.shard(about.shard).until(about.revision.0) {
+            with_events.insert(event.revision.0);
             match event.kind {
-                EventKind::Granted { token: granted, .. } => token = token.max(granted),
+                EventKind::Granted { token: granted, .. } => {
+                    (token, granted_at) = (token.max(granted), event.revision.0);
+                }
                 EventKind::LeaseOpened { lease, .. } => {
                     leases += 1;
                     last_lease = last_lease.max(lease.0);
@@ -130,8 +135,12 @@ impl Keeper {
                 _ => {}
             }
         }
-        let same = (token, leases, last_lease)
-            == (about.last_token, about.leases as i64, about.last_lease.0);
+        // Raising the counter to the clock takes a revision, and has no event.
+        let may_be_raised =
+            (granted_at + 1..=about.revision.0).any(|it| !with_events.contains(&it));
+        let has_its_token = about.last_token == token || may_be_raised && about.last_token > token;
+        let same =
+            has_its_token && (leases, last_lease) == (about.leases as i64, about.last_lease.0);
         if !same {
             wrong(format!("{about:?}; by the events {token:?}, {leases}, {last_lease}"));
         }
