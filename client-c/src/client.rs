@@ -158,7 +158,7 @@ fn connect(config: Config, limit: Limit) -> Result<(leasehold::Client, Arc<Worke
     let worker = Arc::new(start_worker(&config)?);
     match leasehold::Client::connect_on(
         &worker,
-        config.told_of_failures(),
+        config.with_explicit_failures(),
         limit.0.unwrap_or(Duration::MAX),
     ) {
         Ok(api) => Ok((api, worker)),

@@ -35,7 +35,7 @@ pub struct Config {
     pub(crate) endpoints: Vec<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) is_resuming: bool,
-    pub(crate) is_told_of_failures: bool,
+    pub(crate) has_explicit_failures: bool,
     pub(crate) connect_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) call_timeout: Duration,
@@ -84,7 +84,7 @@ impl Config {
             endpoints: parse_endpoints(endpoints)?,
             cluster: None,
             is_resuming: false,
-            is_told_of_failures: false,
+            has_explicit_failures: false,
             connect_timeout: Duration::from_secs(1),
             attempt_timeout: Duration::from_secs(2),
             call_timeout: Duration::from_secs(10),
@@ -179,8 +179,8 @@ impl Config {
     /// dropped is then released like one that has finished. For the C library, the command line and the gateway.
     #[doc(hidden)]
     #[must_use]
-    pub const fn told_of_failures(mut self) -> Self {
-        self.is_told_of_failures = true;
+    pub const fn with_explicit_failures(mut self) -> Self {
+        self.has_explicit_failures = true;
         self
     }
 

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::connect::connect_within;
 use super::exit::{CliError, LOST};
-use super::lock::{self, Job, Rest, Term};
+use super::lock::{self, Job, Leftovers, Term};
 use super::options::Options;
 use super::signals::{Signals, ended_by};
 use super::waiting::{POSITION_EVERY, Waiting, withdraw};
@@ -44,7 +44,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         min_hold: None,
         conflict_exit_code: crate::exit::NOT_ACQUIRED,
         term: args.term,
-        rest: Rest::Stopped,
+        leftovers: Leftovers::Stopped,
         command: args.command,
     };
     lock::run_job(options, job).await

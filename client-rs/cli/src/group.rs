@@ -164,8 +164,8 @@ async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Re
     if exit != 0 && !is_stopping {
         partition.record_failure();
     }
-    // Work that never began needs no lock-delay.
-    let has_failed = exit != 0 && (exit, is_stopping) != (LOST, true);
+    let has_never_started = exit == LOST && is_stopping;
+    let has_failed = exit != 0 && !has_never_started;
     if interruption.is_some() {
         partition.abandon();
     } else if has_failed {

@@ -101,7 +101,7 @@ impl TlsOptions {
 impl Options {
     pub(super) fn config(&self) -> Result<Config, CliError> {
         let mut config = Config::new(&self.endpoints)?.call_timeout(self.timeout());
-        config = config.label(self.label()).told_of_failures();
+        config = config.label(self.label()).with_explicit_failures();
         config = self.tls.apply(config);
         if let Some(cluster) = &self.cluster {
             config = config.cluster(cluster);

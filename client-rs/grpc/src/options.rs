@@ -124,7 +124,7 @@ impl Options {
     /// Returns the settings of the client for callers without a token.
     pub(crate) fn config(&self) -> Result<Config, Error> {
         let Cluster { endpoints, name, ca, cert, cert_key, access_token_file } = &self.cluster;
-        let mut config = Config::new(endpoints)?.told_of_failures();
+        let mut config = Config::new(endpoints)?.with_explicit_failures();
         if let Some(name) = name {
             config = config.cluster(name);
         }

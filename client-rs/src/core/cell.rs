@@ -140,7 +140,7 @@ pub(crate) enum Work {
     /// The library runs the work, so any end of the hold interrupts it.
     Running,
     Finished,
-    /// It has ended by itself, but not with a success that the library knows of.
+    /// The work has returned an error, or its guard was dropped without `release` or `finish`.
     Failed,
     Interrupted,
 }
@@ -303,7 +303,7 @@ impl HoldCell {
         self.work.fetch_max(work as u8, Ordering::AcqRel);
     }
 
-    /// Notes that the program has dropped what it was given, without a word on how its work has ended.
+    /// Counts a dropped guard or partition as a failure, unless the library knows how the work has ended.
     pub(crate) fn note_drop(&self) {
         let (unknown, failed) = (Work::Unknown as u8, Work::Failed as u8);
         let _ = self.work.compare_exchange(unknown, failed, Ordering::AcqRel, Ordering::Acquire);

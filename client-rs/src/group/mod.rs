@@ -133,14 +133,14 @@ impl Group {
     /// stated another number of partitions, until the last of them has released its partitions. After
     /// that, the worker waits out any lock-delays that they have left.
     pub async fn join(self) -> Result<Worker, Error> {
-        let is_told_of_failures = self.client.inner.config.is_told_of_failures;
+        let has_explicit_failures = self.client.inner.config.has_explicit_failures;
         let (out, partitions) = mpsc::channel(self.check()?);
         let (stay, leave) = oneshot::channel();
         let (ended, end) = oneshot::channel();
         let engine = Arc::clone(&self.client.inner.engine);
         let driver = Driver::join(self, out).await?;
         engine.spawn_apart(async move { ended.send(driver.run(leave).await) });
-        Ok(Worker { partitions, stay, end: Some(end), is_told_of_failures })
+        Ok(Worker { partitions, stay, end: Some(end), has_explicit_failures })
     }
 
     /// Joins the group, and runs `work` in a task of its own for each partition that this worker
@@ -240,8 +240,8 @@ pub struct Worker {
     stay: oneshot::Sender<()>,
     /// `None` once the driver's result was returned.
     end: Option<oneshot::Receiver<Result<(), Error>>>,
-    /// See `Config::told_of_failures`.
-    is_told_of_failures: bool,
+    /// See `Config::with_explicit_failures`.
+    has_explicit_failures: bool,
 }
 
 impl Worker {
@@ -250,7 +250,7 @@ impl Worker {
     pub async fn next(&mut self) -> Option<Result<Partition, Error>> {
         while let Some(mut partition) = self.partitions.recv().await {
             if !partition.is_stopping() {
-                if !self.is_told_of_failures {
+                if !self.has_explicit_failures {
                     partition.expect_finish();
                 }
                 return Some(Ok(partition));

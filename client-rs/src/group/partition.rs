@@ -30,8 +30,8 @@ pub struct Partition {
     monitor: PartitionMonitor,
     /// The partition is released when the last owner drops this.
     in_use: Arc<oneshot::Sender<()>>,
-    /// Whether a drop is no sign of a failure.
-    drops_well: bool,
+    /// Whether dropping this value counts as a success.
+    is_drop_a_success: bool,
 }
 
 impl Partition {
@@ -78,7 +78,7 @@ impl Partition {
 
     /// Releases the partition after its work has succeeded or has stopped in order.
     pub fn finish(mut self) {
-        self.drops_well = true;
+        self.is_drop_a_success = true;
     }
 
     /// Gives the partition up after its work was interrupted, so that the group's lock-delay follows.
@@ -108,7 +108,7 @@ impl Partition {
 
     /// Call it when the program gets the partition.
     pub(super) const fn expect_finish(&mut self) {
-        self.drops_well = false;
+        self.is_drop_a_success = false;
     }
 
     /// Returns a second owner of the partition.
@@ -119,7 +119,7 @@ impl Partition {
             key,
             monitor: self.monitor(),
             in_use,
-            drops_well: self.drops_well,
+            is_drop_a_success: self.is_drop_a_success,
         }
     }
 }
@@ -128,7 +128,7 @@ impl Drop for Partition {
     fn drop(&mut self) {
         if std::thread::panicking() || self.remaining().is_zero() {
             self.monitor.note_work(Work::Interrupted);
-        } else if !self.drops_well {
+        } else if !self.is_drop_a_success {
             self.monitor.hold.note_drop();
         }
     }
@@ -261,7 +261,7 @@ impl Tenure {
             key,
             monitor: monitor.clone(),
             in_use: Arc::new(in_use),
-            drops_well: true,
+            is_drop_a_success: true,
         };
         let mut used = pin!(async {
             let _ = out.send(partition).await;

@@ -416,14 +416,14 @@ impl Guard {
         self.start_release(None);
     }
 
-    /// Makes a drop a plain release, or stops that, for a guard that the program has not got yet.
+    /// Marks a guard that the program has not received yet. Dropping such a guard starts no lock-delay.
     pub(super) const fn set_unseen(&mut self, is_unseen: bool) {
         self.is_unseen = is_unseen;
     }
 
-    /// Whether its owner reports every failure (`Config::told_of_failures`).
-    fn is_told_of_failures(&self) -> bool {
-        self.client.config.is_told_of_failures
+    /// Whether its owner reports every failure (`Config::with_explicit_failures`).
+    fn has_explicit_failures(&self) -> bool {
+        self.client.config.has_explicit_failures
     }
 
     /// Releases the lock and waits until the cluster has confirmed it. The hold ends with this call,
@@ -449,7 +449,7 @@ impl Guard {
 
     /// Ends the hold after a failure. Returns whether its release now waits for the users of its monitors.
     pub(crate) fn leave_to_monitors(&mut self) -> bool {
-        if self.is_told_of_failures() {
+        if self.has_explicit_failures() {
             return false;
         }
         let Some(let_go) = self.monitor.end_under_monitors() else { return false };
@@ -473,7 +473,7 @@ impl Drop for Guard {
         if std::thread::panicking() {
             self.monitor.note_work(Work::Interrupted);
         }
-        if !self.is_unseen && !self.is_told_of_failures() {
+        if !self.is_unseen && !self.has_explicit_failures() {
             self.monitor.note_drop();
             if self.leave_to_monitors() {
                 return;

@@ -120,12 +120,13 @@ impl Keeper {
         }
         let base = Token(self.cluster.born.token_base);
         let (mut token, mut leases, mut last_lease) = (base, 0, 0);
-        let (mut granted_at, mut with_events) = (0, BTreeSet::new());
+        let (mut last_grant_revision, mut revisions_with_events) = (0, BTreeSet::new());
         for event in self.cluster.ledger.shard(about.shard).until(about.revision.0) {
-            with_events.insert(event.revision.0);
+            revisions_with_events.insert(event.revision.0);
             match event.kind {
                 EventKind::Granted { token: granted, .. } => {
-                    (token, granted_at) = (token.max(granted), event.revision.0);
+                    token = token.max(granted);
+                    last_grant_revision = event.revision.0;
                 }
                 EventKind::LeaseOpened { lease, .. } => {
                     leases += 1;
@@ -136,12 +137,13 @@ impl Keeper {
             }
         }
         // Raising the counter to the clock takes a revision, and has no event.
+        let mut since_last_grant = last_grant_revision + 1..=about.revision.0;
         let may_be_raised =
-            (granted_at + 1..=about.revision.0).any(|it| !with_events.contains(&it));
-        let has_its_token = about.last_token == token || may_be_raised && about.last_token > token;
-        let same =
-            has_its_token && (leases, last_lease) == (about.leases as i64, about.last_lease.0);
-        if !same {
+            since_last_grant.any(|revision| !revisions_with_events.contains(&revision));
+        let token_matches =
+            if may_be_raised { about.last_token >= token } else { about.last_token == token };
+        let leases_match = (leases, last_lease) == (about.leases as i64, about.last_lease.0);
+        if !(token_matches && leases_match) {
             wrong(format!("{about:?}; by the events {token:?}, {leases}, {last_lease}"));
         }
     }

@@ -98,7 +98,7 @@ pub(in super::super) fn exec(
         return Err(CliError::Usage("no command is given".to_owned()));
     };
     let mut command = Command::new(&program);
-    // Those of an outer lock do not protect this key.
+    // The tokens and floors of an outer lock do not protect this key.
     for name in [TOKEN, TOKENS, FLOOR, FLOORS] {
         command.env_remove(name);
     }

@@ -203,7 +203,7 @@ impl Term {
 
 /// What becomes of the processes that a command leaves behind when it exits with 0.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rest {
+pub(super) enum Leftovers {
     /// A job includes what it has started.
     Awaited,
     /// The same, except for daemons, which also survive any other exit that nobody has asked for.
@@ -227,7 +227,7 @@ pub(super) struct Job {
     pub(super) min_hold: Option<Duration>,
     pub(super) conflict_exit_code: u8,
     pub(super) term: Term,
-    pub(super) rest: Rest,
+    pub(super) leftovers: Leftovers,
     pub(super) command: Vec<OsString>,
 }
 
@@ -367,7 +367,7 @@ struct Launch {
     grace: Duration,
     /// Time between TERM and the end of validity.
     lead: Duration,
-    rest: Rest,
+    leftovers: Leftovers,
     signals_command_only: bool,
 }
 
@@ -401,9 +401,10 @@ enum Reply {
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let Args { key, also, each, term, value, shared, min_hold, command, .. } = args;
     let (permits, conflict_exit_code) = (args.permits.zip(args.of), args.conflict_exit_code);
-    let rest = if args.leave_daemons { Rest::AwaitedWithoutDaemons } else { Rest::Awaited };
+    let leftovers =
+        if args.leave_daemons { Leftovers::AwaitedWithoutDaemons } else { Leftovers::Awaited };
     let job = Job {
-        rest,
+        leftovers,
         key,
         also,
         each,
@@ -456,8 +457,8 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
         release_on_request: job.term.release_on_request(),
         show_place: waiting.is_shown(),
     };
-    let (command, rest, signals_command_only) =
-        (job.command, job.rest, job.term.signal_command_only);
-    let launch = Launch { command, grace, lead: grace, rest, signals_command_only };
+    let (command, leftovers, signals_command_only) =
+        (job.command, job.leftovers, job.term.signal_command_only);
+    let launch = Launch { command, grace, lead: grace, leftovers, signals_command_only };
     supervisor::run(&order, &launch, waiting, job.conflict_exit_code).await
 }

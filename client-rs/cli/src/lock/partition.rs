@@ -29,7 +29,7 @@ use super::link::{self, Input};
 use super::report::note_detached;
 use super::runner::{Instruction, Start};
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, note_out_of_reach, out_of_reach, sleep};
-use super::{Interruption, Launch, RUNNER, Rest, Word};
+use super::{Interruption, Launch, Leftovers, RUNNER, Word};
 
 /// How long after the grace a runner may take to end its tree, before the worker does that itself.
 const RUNNER_PATIENCE: Duration = Duration::from_secs(5);
@@ -144,7 +144,7 @@ impl Commands {
                 command: self.command.clone(),
                 grace: self.grace,
                 lead: self.lead,
-                rest: Rest::Stopped,
+                leftovers: Leftovers::Stopped,
                 signals_command_only: self.signals_command_only,
             },
             environment: variables.map(|(name, value)| (name.to_owned(), value)).collect(),

@@ -389,7 +389,7 @@ impl Running {
                 let text = format!("{who} requests the release within {within}: {why}");
                 note(self.json, &object, &format!("{text}; the command gets TERM"));
             }
-            // A daemon may never end, so even a quiet job must tell.
+            // A daemon may never end, so it is reported even under --quiet.
             Word::Lingering { pids, has_daemons } if has_daemons || !self.is_quiet => {
                 note_lingering(self.json, &pids, has_daemons)
             }

@@ -28,7 +28,7 @@ use super::exec::{Environment, Gate};
 use super::link::send;
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, left_until, now_ns, out_of_reach};
 use super::witness::Witness;
-use super::{Ending, Interruption, Launch, Rest, Word};
+use super::{Ending, Interruption, Launch, Leftovers, Word};
 
 /// The keeper's name. It survives `killall -KILL leasehold`, and cleans up.
 const NAME: &CStr = c"lock-keeper";
@@ -103,7 +103,7 @@ pub(super) struct Watch {
     has_lingered: bool,
     /// The first signal that asked the work to stop.
     stop_signal: Option<Signal>,
-    leftovers: Rest,
+    leftovers: Leftovers,
     signals_command_only: bool,
     phase: Phase,
     ending: Ending,
@@ -155,7 +155,7 @@ impl Watch {
             had_to_kill: false,
             has_lingered: false,
             stop_signal: None,
-            leftovers: launch.rest,
+            leftovers: launch.leftovers,
             signals_command_only: launch.signals_command_only,
             phase: Phase::Running,
             ending: Ending::No,
@@ -343,7 +343,7 @@ impl Watch {
 
     /// After a failure or the end of a service, the rest must not delay a restart or the next holder.
     fn may_finish(&self) -> bool {
-        self.leftovers != Rest::Stopped && self.has_succeeded_by_itself()
+        self.leftovers != Leftovers::Stopped && self.has_succeeded_by_itself()
     }
 
     /// Returns the command's code. That is not 0 if a signal has cut short what it left behind.
@@ -483,7 +483,7 @@ impl Watch {
             }
         }
         self.reported.clear();
-        if self.leftovers == Rest::Stopped && self.has_succeeded_by_itself() {
+        if self.leftovers == Leftovers::Stopped && self.has_succeeded_by_itself() {
             let daemons = self.rest(true).into_iter().filter(|member| self.tree.is_daemon(member));
             let pids: Vec<_> = daemons.map(|daemon| daemon.pid.as_raw_pid()).collect();
             if !pids.is_empty() {
@@ -497,7 +497,7 @@ impl Watch {
     }
 
     fn ends_daemons(&self) -> bool {
-        self.leftovers != Rest::AwaitedWithoutDaemons || !self.has_exited_by_itself()
+        self.leftovers != Leftovers::AwaitedWithoutDaemons || !self.has_exited_by_itself()
     }
 
     fn rest(&self, with_daemons: bool) -> Vec<Member> {

@@ -48,7 +48,8 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
                     let mut session = connect();
                     while let Some(token) = present() {
                         // Two of them are the holder, who is soon a former one.
-                        let fence = if client < 2 {
+                        let is_holder = client < 2;
+                        let fence = if is_holder {
                             format!("SELECT fence('k', {token});")
                         } else {
                             String::new()
@@ -56,8 +57,9 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
                         match session
                             .run(&format!("BEGIN; {fence} SELECT pg_sleep(0.002); COMMIT;"))
                         {
-                            Err(error) if !error.contains("has passed on") => return Some(error),
-                            _ => {}
+                            Ok(_) => {}
+                            Err(error) if is_holder && error.contains("has passed on") => {}
+                            Err(error) => return Some(format!("client {client}: {error}")),
                         }
                     }
                     None
@@ -74,15 +76,31 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
         let ended = clients.into_iter().map(|client| client.join().expect("no panic"));
         ended.chain(failed).flatten().collect()
     });
-    // Only a host that has stalled makes a short transaction look stuck, and that is the holder's own.
-    let (holders, others): (Vec<_>, Vec<_>) =
-        endings.iter().partition(|it| it.contains("administrator"));
-    assert!(others.is_empty() && holders.len() <= 2, "{endings:?}");
+    // A stall of the host can make a holder's short transaction look stuck. No other client may ever be hit.
+    let is_stalled_holder = |ending: &String| {
+        ending.contains("administrator")
+            && ["client 0", "client 1"].iter().any(|holder| ending.starts_with(holder))
+    };
+    assert!(endings.iter().all(is_stalled_holder), "{endings:?}");
 
     let mut frozen = connect();
     frozen.run("BEGIN; SELECT fence('k', 1000);").expect("it holds");
     connect().run("SELECT fence('k', 1001);").expect("it gets in");
     assert!(frozen.run("COMMIT;").is_err());
+}
+
+#[test]
+fn a_successor_waits_for_a_transaction_that_is_not_stuck() {
+    let _slot = beside_others();
+    let Some(postgres) = start() else { return };
+    let [mut former, mut successor] = [ROLE; 2].map(|role| postgres.session(role));
+    former.run("BEGIN; SELECT fence('k', 1);").expect("it holds");
+    // Commits as soon as the successor waits, without a round trip through this test.
+    former.send(
+        "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted) LOOP PERFORM pg_sleep(0.001); END LOOP; END $$; COMMIT;",
+    );
+    successor.run("SELECT fence('k', 2);").expect("it gets in");
+    former.finish().expect("it has committed");
 }
 
 #[test]
@@ -110,7 +128,8 @@ fn a_frozen_holder_is_ended_after_set_role_and_under_a_short_time_limit() {
     let fenced = successor.run(&format!("SET ROLE app; BEGIN; SELECT fence('k', 2); {settings}"));
     assert_eq!(fenced.as_deref(), Ok("app|0"));
     assert!(frozen.run("COMMIT;").is_err());
-    let hurried = "SET statement_timeout = '900ms'; SELECT fence('k', 3);";
+    // Below the usual patience of half a second. On a busy host, an attempt can miss so short a limit.
+    let hurried = "SET statement_timeout = '400ms'; SELECT fence('k', 3);";
     until("it gets in", || postgres.session("service").run(hurried).is_ok());
 }
 
