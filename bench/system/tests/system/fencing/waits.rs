@@ -41,6 +41,7 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
     let _pool = start_pool(postgres);
     let (connect, token) = (|| postgres.session_at(ROLE, POOL_PORT), &AtomicU64::new(1));
     let present = || Some(token.load(Ordering::Relaxed)).filter(|token| *token <= TAKEOVERS);
+    let holders_ended = &AtomicU64::new(0);
     let endings: Vec<String> = thread::scope(|scope| {
         let clients: Vec<_> = (0..8)
             .map(|client| {
@@ -59,6 +60,10 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
                         {
                             Ok(_) => {}
                             Err(error) if is_holder && error.contains("has passed on") => {}
+                            Err(error) if is_holder && error.contains("administrator") => {
+                                holders_ended.fetch_add(1, Ordering::Relaxed);
+                                session = connect();
+                            }
                             Err(error) => return Some(format!("client {client}: {error}")),
                         }
                     }
@@ -76,12 +81,13 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
         let ended = clients.into_iter().map(|client| client.join().expect("no panic"));
         ended.chain(failed).flatten().collect()
     });
-    // A stall of the host can make a holder's short transaction look stuck. No other client may ever be hit.
-    let is_stalled_holder = |ending: &String| {
-        ending.contains("administrator")
-            && ["client 0", "client 1"].iter().any(|holder| ending.starts_with(holder))
-    };
-    assert!(endings.iter().all(is_stalled_holder), "{endings:?}");
+    assert!(endings.is_empty(), "{endings:?}");
+    // Only a stall of the host makes a short transaction look stuck.
+    let holders_ended = holders_ended.load(Ordering::Relaxed);
+    assert!(
+        holders_ended < TAKEOVERS / 30,
+        "{holders_ended} of the holder's transactions were ended"
+    );
 
     let mut frozen = connect();
     frozen.run("BEGIN; SELECT fence('k', 1000);").expect("it holds");
