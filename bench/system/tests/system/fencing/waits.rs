@@ -42,6 +42,8 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
     let (connect, token) = (|| postgres.session_at(ROLE, POOL_PORT), &AtomicU64::new(1));
     let present = || Some(token.load(Ordering::Relaxed)).filter(|token| *token <= TAKEOVERS);
     let holders_ended = &AtomicU64::new(0);
+    // The highest token under which the holder has committed.
+    let committed = &AtomicU64::new(0);
     let endings: Vec<String> = thread::scope(|scope| {
         let clients: Vec<_> = (0..8)
             .map(|client| {
@@ -58,6 +60,7 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
                         match session
                             .run(&format!("BEGIN; {fence} SELECT pg_sleep(0.002); COMMIT;"))
                         {
+                            Ok(_) if is_holder => _ = committed.fetch_max(token, Ordering::Relaxed),
                             Ok(_) => {}
                             Err(error) if is_holder && error.contains("has passed on") => {}
                             Err(error) if is_holder && error.contains("administrator") => {
@@ -73,6 +76,8 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
             .collect();
         let mut successor = connect();
         let takeovers = (2..=TAKEOVERS + 1).map(|next| {
+            // Otherwise the successor outruns the holder, and never meets one of its transactions.
+            until("the holder works", || committed.load(Ordering::Relaxed) == next - 1);
             let fenced = successor.run(&format!("SELECT fence('k', {next});"));
             token.store(next, Ordering::Relaxed);
             fenced.err()
