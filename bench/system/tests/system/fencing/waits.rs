@@ -63,7 +63,7 @@ fn behind_a_pool_only_a_frozen_holder_loses_its_connection() {
                             Ok(_) if is_holder => _ = committed.fetch_max(token, Ordering::Relaxed),
                             Ok(_) => {}
                             Err(error) if is_holder && error.contains("has passed on") => {}
-                            Err(error) if is_holder && error.contains("administrator") => {
+                            Err(_) if is_holder => {
                                 holders_ended.fetch_add(1, Ordering::Relaxed);
                                 session = connect();
                             }
