@@ -280,10 +280,14 @@ typedef struct {
                             * run once. It is the lock's TTL too */
     int64_t progress_timeout_ms; /* the lock is renewed only if leasehold_progress was called within
                             * this time, at least 100 */
+    uint32_t independent;  /* for leasehold_join, 1: the partitions are independent of their number,
+                            * so that the group can grow */
+    uint32_t roll_calls;   /* 1: the thread that dispatches is not the one that would work. It gets
+                            * LEASEHOLD_EVENT_ROLL_CALL, and leaves the answer to that one */
 } leasehold_options;
 
 static inline leasehold_options leasehold_default_options(void) {
-    leasehold_options options = {sizeof(options), 0, 0, 0, 0, NULL, 0, NULL, 0, 0, 0, 0, 0, 0};
+    leasehold_options options = {sizeof(options), 0, 0, 0, 0, NULL, 0, NULL, 0, 0, 0, 0, 0, 0, 0, 0};
     return options;
 }
 
@@ -344,6 +348,10 @@ int leasehold_release(leasehold_lock lock, int64_t timeout_ms, leasehold_error *
  * block. */
 int leasehold_abandon(leasehold_lock lock, leasehold_error *error);
 
+/* Makes the coming release count like leasehold_abandon, if you want to wait for its confirmation.
+ * That can take as long as the lock-delay. For a lock that is not held this does nothing. */
+void leasehold_note_failure(leasehold_lock lock);
+
 /* Returns for how many nanoseconds the lock is still yours if it is not renewed again, or 0 if it
  * is not. Call it before each action that the lock protects, and act only if the time is enough.
  *
@@ -355,8 +363,8 @@ int64_t leasehold_remaining_ns(leasehold_lock lock);
 /* Reports that the work under a lock with `progress_timeout_ms` is not stuck. The grant counts as the
  * first report. Without reports the renewals stop, so the lock passes on within that timeout plus its
  * TTL; a report before its loss resumes them. The session's other locks may be lost with it, except
- * in a pool. For any other lock or handle this does nothing. It takes no lock and makes no system
- * call. */
+ * in a pool. For a request that waits, it answers a switch-over: see leasehold_request_release_to.
+ * Otherwise it takes no lock and makes no system call. */
 void leasehold_progress(leasehold_lock lock);
 
 /* Returns the lock's fencing token, see TOKENS above; 0 if the lock is not granted or was
@@ -415,7 +423,11 @@ int leasehold_request_release(leasehold_client client, const char *key, uint64_t
 /* The same, and makes a chosen waiter the next holder; the others keep their order. `successor` is
  * the label of one of the first 256 waiters, or the id of its lease in decimal. The hold must be
  * exclusive, and the successor must wait for this key alone. Unless it shows within 1.5 s that it is
- * alive, the call returns LEASEHOLD_SUCCESSOR_SILENT, and nothing changes. */
+ * alive, the call returns LEASEHOLD_SUCCESSOR_SILENT, and nothing changes.
+ *
+ * A successor shows that by being in leasehold_acquire, or by calling leasehold_dispatch, or
+ * leasehold_await, _progress or _remaining_ns for its request. The descriptor of leasehold_fd becomes
+ * readable for that, perhaps without an event. */
 int leasehold_request_release_to(leasehold_client client, const char *key, uint64_t token,
                                  const char *successor, const char *reason, int64_t within_ms,
                                  int64_t timeout_ms, leasehold_error *error);
@@ -521,10 +533,12 @@ int leasehold_take_over(leasehold_client client, const char *text, void *user, i
  * wait for the cluster here. A partition that you release unasked comes back after a second.
  *
  * The worker outlasts outages, and joins again if its lease has ended. Of the options, which may be
- * NULL, only `user`, `lock_delay_ms` and `progress_timeout_ms` count. One stuck partition costs the
- * worker all of them, and it joins again when that one is released. Returns LEASEHOLD_LIMIT_MISMATCH
- * if the group's workers have stated another number of partitions, until the last of them has
- * released its partitions. */
+ * NULL, only `user`, `lock_delay_ms`, `progress_timeout_ms` and `independent` count. One stuck
+ * partition costs the worker all of them, and it joins again when that one is released.
+ *
+ * Returns LEASEHOLD_LIMIT_MISMATCH if the group has another number of partitions, until its last
+ * worker has released them. With `independent`, a higher number is accepted, and the new partitions
+ * start once all workers state it. */
 int leasehold_join(leasehold_client client, const char *name, uint32_t partitions, int64_t ttl_ms,
                    int64_t grace_ms, const leasehold_options *options, int64_t timeout_ms,
                    leasehold_group *group, leasehold_error *error);
@@ -779,6 +793,8 @@ enum {
     LEASEHOLD_EVENT_STANDBY_AT_RISK = 14, /* the renewal is overdue; `code` says why */
     LEASEHOLD_EVENT_STANDBY_LOST = 15,    /* a patient request has lost its place; it is READY
                                            * again at the end of the queue */
+    LEASEHOLD_EVENT_ROLL_CALL = 16,       /* with the option `roll_calls`: a switch-over asks whether
+                                           * the program runs. Answer with leasehold_progress */
 
     /* From leasehold_watch_prefix and _key. Keys belong to shards, each with its own history. To
      * keep a table of holders, store the shard with each entry. */

@@ -92,6 +92,7 @@ private:
 };
 
 inline int end_call(leasehold_call call, int64_t, leasehold_error *error) { return leasehold_call_end(call, error); }
+inline int leave(leasehold_group group, int64_t, leasehold_error *error) { return leasehold_leave(group, error); }
 
 // Returns false if a wait's time has passed.
 template <class Function, class... Arguments> bool wait(Function function, Arguments... arguments) {
@@ -172,10 +173,33 @@ public:
     }
     // Gives the lock up after interrupted work, so that its lock-delay follows.
     void abandon() { call(leasehold_abandon, detach()); }
+    // Gives a partition up after its work has failed. It comes back after a pause.
+    void restart() {
+        call(leasehold_restart, handle());
+        detach();
+    }
+
+    // Whether the event is about this lock.
+    bool is_source_of(const leasehold_event &event) const noexcept { return event.source == handle().id; }
+    // Turns the LEASEHOLD_EVENT_STANDBY events on for a request from Session::begin_lock.
+    void follow_standby() { call(leasehold_follow_standby, handle()); }
+    // Asks the holder to release the key to this request.
+    Call begin_request_takeover(const std::string &reason, std::chrono::milliseconds within, void *user = nullptr) {
+        return begin_call(leasehold_begin_request_takeover, handle(), detail::text(reason), detail::ms(within), user);
+    }
 
 private:
     // A lock may also be taken by a destructor while another exception unwinds.
     int exceptions_ = std::uncaught_exceptions();
+};
+
+// A worker of a partition group; see leasehold_join. Its destructor begins to leave.
+class [[nodiscard]] Group : public detail::Owner<leasehold_group, detail::leave, 0> {
+public:
+    using Owner::Owner;
+
+    // Begins to hand all partitions over. LEASEHOLD_EVENT_LEFT follows.
+    void leave() { call(leasehold_leave, detach()); }
 };
 
 // Its destructor ends the session's locks as leasehold_session_close does, and does not wait.
@@ -241,6 +265,14 @@ public:
         leasehold_session session;
         call(leasehold_pool_open, handle(), ttl.count(), &session);
         return Session(session);
+    }
+
+    // Returns at once. Each partition arrives as LEASEHOLD_EVENT_PARTITION. A grace of zero is the TTL.
+    Group join(const std::string &name, uint32_t partitions, std::chrono::milliseconds ttl,
+               std::chrono::milliseconds grace = {}, const leasehold_options &options = leasehold_default_options()) {
+        leasehold_group group;
+        call(leasehold_begin_join, handle(), detail::text(name), partitions, ttl.count(), grace.count(), &options, &group);
+        return Group(group);
     }
 
     Call begin_get(const std::string &key, void *user = nullptr) {

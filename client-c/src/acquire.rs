@@ -33,6 +33,7 @@ fn begin(
     let interest = Interest::of(&options, is_awaited)?;
     let mut request = options::apply(session.api.lock(key), &options, wait)?.begin();
     check_refusal(request.refusal())?;
+    request.leave_roll_calls();
     let positions = request.queue_positions(Duration::ZERO);
     let pending = Pending::sent(positions, async { request.await.map(Owned::One) });
     Lock::new(client, key, interest, pending)
@@ -127,6 +128,11 @@ extern "C" fn leasehold_abandon(lock: Handle<Lock>, error: *mut ErrorReport) -> 
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn leasehold_note_failure(lock: Handle<Lock>) {
+    read(lock, |_, hold| hold.monitor.note_failure());
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn leasehold_restart(lock: Handle<Lock>, error: *mut ErrorReport) -> c_int {
     border::call(error, || {
         if handle::find(lock)?.hold().is_none_or(|hold| hold.partition.is_none()) {
@@ -136,9 +142,16 @@ extern "C" fn leasehold_restart(lock: Handle<Lock>, error: *mut ErrorReport) -> 
     })
 }
 
-/// Reads a granted lock without waiting for anything; 0 if there is none.
+/// Reads a granted lock without waiting for anything; 0 if there is none. A program that looks at its request is alive.
 pub(crate) fn read<T: Default>(lock: Handle<Lock>, read: impl FnOnce(&Lock, &Hold) -> T) -> T {
-    let value = panic::caught(|| handle::peek(lock, |lock| Some(read(lock, lock.hold()?))));
+    let look = |lock: &Lock| {
+        let Some(hold) = lock.hold() else {
+            lock.answer_roll_call();
+            return None;
+        };
+        Some(read(lock, hold))
+    };
+    let value = panic::caught(|| handle::peek(lock, look));
     value.ok().flatten().flatten().unwrap_or_default()
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct LockOptions {
     pub(crate) own_ttl_ms: i64,
     pub(crate) min_hold_ms: i64,
     pub(crate) progress_timeout_ms: i64,
+    pub(crate) independent: u32,
+    pub(crate) roll_calls: u32,
 }
 
 /// `leasehold_want`.

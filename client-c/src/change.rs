@@ -149,8 +149,12 @@ fn take_over(
     let handover = handover.map_err(|error| error::from_api(&error))?;
     let client = Client::usable(client)?;
     let api = client.api.clone();
-    let interest =
-        Interest { user: user.expose_provenance(), release_requests: false, is_awaited: true };
+    let interest = Interest {
+        user: user.expose_provenance(),
+        release_requests: false,
+        roll_calls: false,
+        is_awaited: true,
+    };
     Ok(Request::on_thread(&client, async move {
         let taking =
             tokio::time::timeout(limit.0.unwrap_or(Duration::MAX), api.take_over(&handover));

@@ -24,6 +24,7 @@ pub(crate) enum EventKind {
     StandbyReady = 13,
     StandbyAtRisk = 14,
     StandbyLost = 15,
+    RollCall = 16,
     Reset = 20,
     Complete = 21,
     Held = 22,

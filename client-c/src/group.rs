@@ -51,7 +51,12 @@ impl Group {
 
     /// Makes a lock of each partition, until the worker must leave.
     async fn serve(&self, worker: &mut Worker) -> Result<(), Failure> {
-        let interest = Interest { user: self.user, release_requests: false, is_awaited: false };
+        let interest = Interest {
+            user: self.user,
+            release_requests: false,
+            roll_calls: false,
+            is_awaited: false,
+        };
         loop {
             let next = tokio::select! {
                 biased;
@@ -105,6 +110,9 @@ fn join(
     }
     if let Some(timeout) = options.progress_timeout()? {
         api = api.progress_timeout(timeout);
+    }
+    if options::flag(options.independent, "options", "independent")? {
+        api = api.independent();
     }
     let api = if limit.is_some() { api } else { api.patient() };
     let worker = client.ask(limit.unwrap_or(Limit(None)), api.join())?;

@@ -33,6 +33,7 @@ mod panic;
 mod queue;
 mod read;
 mod request;
+mod roll_call;
 mod session;
 mod several;
 mod slot;

@@ -27,6 +27,7 @@ use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
 use crate::request::Request;
+use crate::roll_call::{self, RollCall};
 use crate::standby::PlaceNews;
 use crate::task::{Task, leave_callers_thread};
 use crate::wanted::Wanted;
@@ -36,6 +37,7 @@ use crate::wanted::Wanted;
 pub(crate) struct Interest {
     pub(crate) user: usize,
     pub(crate) release_requests: bool,
+    pub(crate) roll_calls: bool,
     /// The outcome of the request is for the caller alone, and no event.
     pub(crate) is_awaited: bool,
 }
@@ -44,7 +46,13 @@ impl Interest {
     pub(crate) fn of(options: &LockOptions, is_awaited: bool) -> Result<Self, Failure> {
         let release_requests =
             options::flag(options.release_requests, "options", "release_requests")?;
-        Ok(Self { user: options.user.expose_provenance(), release_requests, is_awaited })
+        let roll_calls = options::flag(options.roll_calls, "options", "roll_calls")?;
+        Ok(Self {
+            user: options.user.expose_provenance(),
+            release_requests,
+            roll_calls,
+            is_awaited,
+        })
     }
 }
 
@@ -55,6 +63,7 @@ pub(crate) struct Lock {
     pub(crate) user: usize,
     pub(crate) place: Place,
     pub(crate) wanted: Wanted,
+    pub(crate) roll_call: RollCall,
     key: Vec<u8>,
     hold: OnceLock<Hold>,
     state: Mutex<State>,
@@ -103,7 +112,7 @@ impl Lock {
         interest: Interest,
         pending: Pending,
     ) -> Result<Arc<Self>, Failure> {
-        let Interest { user, release_requests, is_awaited } = interest;
+        let Interest { user, release_requests, roll_calls, is_awaited } = interest;
         let (phase, awaiting) = (Phase::Waiting(pending.positions), usize::from(is_awaited));
         let state = State {
             phase,
@@ -121,6 +130,7 @@ impl Lock {
             user,
             place: Place::default(),
             wanted: Wanted::default(),
+            roll_call: RollCall::new(roll_calls),
             key: key.to_vec(),
             hold: OnceLock::new(),
             state: Mutex::new(state),
@@ -161,7 +171,7 @@ impl Lock {
     /// Returns `None` if the request does not wait.
     pub(crate) fn standby(&self) -> Option<Standby> {
         let Phase::Waiting(Some(positions)) = &self.state().phase else { return None };
-        Some(positions.standby())
+        Some(positions.standby().leave_roll_calls())
     }
 
     /// Returns true only the first time.
@@ -176,6 +186,17 @@ impl Lock {
             state.place_news.add(change);
             self.client.events.push(self.source());
         }
+    }
+
+    /// Makes the program's next dispatch take the roll call. Returns false if a thread waits for the grant instead.
+    pub(crate) fn report_roll_call(self: &Arc<Self>) -> bool {
+        let state = self.state();
+        let is_reported = state.awaiting == 0;
+        // Under the state's lock, so that a release leaves nothing in the queue.
+        if is_reported && matches!(state.phase, Phase::Waiting(_)) {
+            self.client.events.push(self.source());
+        }
+        is_reported
     }
 
     /// See `leasehold_hand_over`.
@@ -337,8 +358,8 @@ impl Lock {
 
     /// What the program was not told yet.
     pub(crate) fn take_events(&self) -> Vec<Event> {
+        let mut events = Vec::from_iter(self.dispatch_roll_call().map(|kind| (kind, 0)));
         let mut state = self.state();
-        let mut events = Vec::new();
         let partition = self.hold.get().and_then(|hold| Some(hold.partition.as_ref()?.0));
         match &state.phase {
             // Once: after that, the program may have freed what belongs to the request.
@@ -427,6 +448,12 @@ impl Lock {
     pub(crate) fn wait(self: &Arc<Self>, limit: Limit) -> Result<(), Failure> {
         let mut state = self.state();
         state.awaiting += 1;
+        // A later roll call finds this thread waiting.
+        if self.roll_call.is_open() {
+            drop(state);
+            self.answer_roll_call();
+            state = self.state();
+        }
         let waits = |state: &mut State| matches!(state.phase, Phase::Waiting(_));
         let mut state = self.wait_while(state, limit, waits);
         state.awaiting -= 1;
@@ -516,7 +543,7 @@ async fn follow(
     outcome: BoxFuture<Result<Owned, leasehold::Error>>,
     hears_requests: bool,
 ) {
-    let outcome = outcome.await.map_err(|error| error::from_api(&error));
+    let outcome = roll_call::noting(&lock, outcome).await.map_err(|error| error::from_api(&error));
     let requests = outcome.as_ref().ok().filter(|_| hears_requests).map(Owned::release_requests);
     if !lock.settle(outcome) {
         return;

@@ -54,6 +54,7 @@ fn begin_all(
     let interest = Interest::of(&options, is_awaited)?;
     let mut request = request.value(options.value()?).lock_delay(options.lock_delay()?).begin();
     check_refusal(request.refusal())?;
+    request.leave_roll_calls();
     let positions = request.queue_positions(Duration::ZERO);
     let pending = Pending::sent(positions, async { request.await.map(Owned::Several) });
     Lock::new(&session.client, first.unwrap_or_default(), interest, pending)

@@ -174,7 +174,12 @@ impl ClientCore {
     /// The next event for the user.
     pub fn poll_event(&mut self) -> Option<Event> {
         loop {
-            if let Some(event) = event_of(self.core.poll_event()?) {
+            let event = self.core.poll_event()?;
+            if let core::Event::RollCall { op } = event {
+                // The program itself has called. The core keeps the time that it was told last.
+                self.core.answer_roll_call(BootTime(0), op);
+            }
+            if let Some(event) = event_of(event) {
                 return Some(event);
             }
         }
@@ -326,7 +331,9 @@ fn event_of(event: core::Event) -> Option<Event> {
             Event::Lost { id: op.0, cause }
         }
         core::Event::Hold { op, change: HoldChange::AtRisk, .. } => Event::AtRisk { id: op.0 },
-        core::Event::Hold { change: HoldChange::Safe, .. } => return None,
+        core::Event::Hold { change: HoldChange::Safe, .. } | core::Event::RollCall { .. } => {
+            return None;
+        }
         core::Event::Watched { watch } => Event::Watched { id: watch.0 },
     })
 }

@@ -33,6 +33,7 @@ pub struct Caller {
     /// floor: of acquires that were answered `Queued`, and of cancels and releases that were sent
     /// under a number at or below the floor. An acquire need not be listed if its hold was released
     /// or the floor has passed its cancel, because either says the same. At most `ACKS_MAX`.
+    /// The last one of a release may be a `work::Unfinished`.
     #[rkyv(with = Packed)]
     pub acks: Vec<Number>,
 }
@@ -405,7 +406,7 @@ pub enum Level {
     /// An acquire of several keys reserves them in byte order, a semaphore keeps the capacity that an
     /// operator has set, a TTL may be shorter than a second, and there is `SwitchOver`.
     V2,
-    /// The token counter follows the clock, a minimum hold may last a day, and there is `RestoreLimit`.
+    /// The token counter follows the clock, a minimum hold may last a day, a `SetValue` can make a group grow, and there is `RestoreLimit`.
     V3,
 }
 

@@ -77,7 +77,7 @@ pub struct PastHold {
     pub lost: bool,
     /// Whether the hold was released early, and ended with its minimum hold.
     pub minimum_hold: bool,
-    /// Why the lease was abandoned, such as `signal 9`.
+    /// Why the hold was abandoned, such as `signal 9`. If its lease went on, `reason` is `Released`.
     #[rkyv(with = Map<Packed>)]
     pub cause: Option<String>,
 }

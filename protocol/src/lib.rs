@@ -44,3 +44,4 @@ pub mod shard;
 #[doc(hidden)]
 pub mod sorted;
 pub mod watch;
+pub mod work;

@@ -104,8 +104,6 @@ pub const AUDIT_PREFIXES_MAX: usize = 64;
 pub const AUDIT_ROWS_MAX: usize = 1000;
 /// Most lines of the record that wait for the reader of a node's standard error.
 pub const AUDIT_QUEUE_LEN_MAX: usize = 65_536;
-/// Most holds that the record lists after a gap.
-pub const AUDIT_HELD_MAX: usize = 10_000;
 /// Number of unsent reply bytes of a connection at which its watches end as `TooSlow`.
 pub const WATCH_OUTPUT_MAX: usize = 4 * 1024 * 1024;
 

@@ -49,6 +49,12 @@ pub const FAST_FAILOVER: u64 = 2;
 /// In a hello's `features`: the node knows `LabelRequest`.
 pub const TAKES_LABEL: u64 = 4;
 
+/// The text of a `resync` by which a switch-over asks whether a waiter's program runs.
+pub const ROLL_CALL: &str = "Show that you are alive: send the request again under its number.";
+/// The time for the answer. A waiter whose node has just died needs up to a second to find another. The refusal
+/// must still arrive within the 2 s that a client allows for one attempt.
+pub const ROLL_CALL_MS: u64 = 1_500;
+
 /// The answer to a `ClientHello`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ServerHello {

@@ -163,7 +163,7 @@ packages() {
     gzip -9n "$all"/usr/share/man/man1/*
     if [ "$format" = deb ]; then mv "$all"/usr/share/zsh/{site-functions,vendor-completions}; fi
     package "$format" server leasehold-server usr/bin/leaseholdd usr/lib/systemd/system/leaseholdd.service \
-        usr/share/leasehold/{alerts.yml,dashboard.json,holder.jq}
+        usr/share/leasehold/{alerts.yml,dashboard.json}
     package "$format" grpc leasehold-grpc usr/bin/leasehold-grpc usr/lib/systemd/system/leasehold-grpc.service \
         usr/share/leasehold/leasehold.proto
     package "$format" cli leasehold usr/bin/leasehold usr/share/{doc/leasehold,man,bash-completion,zsh,fish}

@@ -97,6 +97,8 @@ pub struct Cluster {
     pub backup_keep: usize,
     /// The keys that have a record and metrics.
     pub audit_prefixes: Prefixes,
+    /// Further keys that have only a record.
+    pub record_prefixes: Prefixes,
 }
 
 impl Cluster {
@@ -411,6 +413,7 @@ impl Config {
                 backup_every_s: 0,
                 backup_keep: 0,
                 audit_prefixes: Prefixes::default(),
+                record_prefixes: Prefixes::default(),
             },
             process: Process {
                 node_id: NodeId(0),

@@ -1,4 +1,5 @@
-//! The setting `audit-prefixes`: the keys that have a record, metrics and a history of their own.
+//! The settings `record-prefixes`, whose keys have a record, and `audit-prefixes`, whose keys also have metrics and a
+//! history of their own.
 
 use std::sync::Arc;
 
@@ -24,6 +25,15 @@ impl Prefixes {
             return Err(format!("{} prefixes are more than {AUDIT_PREFIXES_MAX}", prefixes.len()));
         }
         Ok(Self(prefixes.into()))
+    }
+
+    /// Returns the prefixes that cover the keys of both.
+    #[must_use]
+    pub fn union(&self, other: &Self) -> Self {
+        let mut all = [self.all(), other.all()].concat();
+        all.sort_unstable();
+        all.dedup_by(|narrow, wide| narrow.starts_with(&**wide));
+        Self(all.into())
     }
 
     /// Returns the prefixes. Their places in this list stand for them.
@@ -64,6 +74,8 @@ mod tests {
         let keys = ["", "a", "az", "b", "trading", "trading/eu", "trading0", "ü/1"];
         let expected = [None, Some(0), Some(0), None, None, Some(1), None, Some(2)];
         assert_eq!(keys.map(|key| prefixes.of(key.as_bytes())), expected);
+        let more = Prefixes::parse("ab,tr,u").unwrap();
+        assert_eq!(prefixes.union(&more).all(), ["a", "tr", "u", "ü/"]);
         assert_eq!(Prefixes::parse("*").unwrap().of(b"any"), Some(0));
         assert_eq!(Prefixes::parse(" ").unwrap().of(b"any"), None);
     }

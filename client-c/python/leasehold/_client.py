@@ -226,6 +226,7 @@ class Client(_library.HasHandle):
         grace: float = 0,
         lock_delay: float = 0,
         progress_timeout: float = 0,
+        independent: bool = False,
     ) -> Group:
         """A worker of a group whose 1 to 1,024 partitions are shared evenly. Call its `run`.
 
@@ -234,13 +235,15 @@ class Client(_library.HasHandle):
         lock_delay: as for `lock`
         progress_timeout: as for `lock`, with `Partition.progress`. One stuck partition costs the
             worker all of them, until that work has ended.
+        independent: the work of a partition does not depend on their number, as in a Kafka topic. The
+            worker may then state more than the group has, and those start once all workers do.
 
-        All workers must state the same number of partitions. A worker outlasts outages, and joins
-        again if its lease has ended.
+        Otherwise all workers must state the same number of partitions. A worker outlasts outages,
+        and joins again if its lease has ended.
         """
         count = _arguments.whole("partitions", partitions, 1, _PARTITIONS_MAX)
         arguments = text("name", name), count, self._ttl_ms, milliseconds("grace", grace)
-        options = _options(lock_delay, progress_timeout)
+        options = _options(lock_delay, progress_timeout, independent=bool(independent))
 
         def join(number: int, handle: ctypes.c_uint64) -> None:
             options.user = number

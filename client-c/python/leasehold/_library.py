@@ -32,6 +32,7 @@ PATIENT, OUTLASTS_PAUSES = 1, 2
 
 GRANTED, FAILED, AT_RISK, SAFE, LOST, RELEASE_REQUESTED = 1, 2, 3, 4, 5, 6
 PARTITION, LEFT, WANTED = 7, 8, 9
+ROLL_CALL = 16
 LEADER, NO_LEADER, LEADER_UNKNOWN = 10, 11, 12
 RESET, COMPLETE, HELD, ENDED, STALE, FRESH = 20, 21, 22, 23, 24, 25
 WATCH_FAILED, ANSWERED = 30, 31
@@ -70,6 +71,8 @@ class Options(ctypes.Structure):
         ("own_ttl_ms", c_int64),
         ("min_hold_ms", c_int64),
         ("progress_timeout_ms", c_int64),
+        ("independent", c_uint32),
+        ("roll_calls", c_uint32),
     ]
 
 
@@ -215,6 +218,7 @@ dispatch = _checked("dispatch", _HANDLE, c_int64, Handler, c_void_p)
 remaining_ns = _function("remaining_ns", c_int64, _HANDLE)
 outlast_close = _function("outlast_close", None, _HANDLE)
 progress = _function("progress", None, _HANDLE)
+note_failure = _function("note_failure", None, _HANDLE)
 wanted = _function("wanted", ctypes.c_bool, _HANDLE)
 place_thread = _function("place_thread", None, _HANDLE)
 fd = _function("fd", c_int, _HANDLE)

@@ -142,7 +142,9 @@ class Lock(_library.HasHandle):
         outcome: asyncio.Future[Event] = loop.create_future()
 
         def receive(event: Event) -> None:
-            if not outcome.done():
+            if event.kind == _library.ROLL_CALL:
+                _library.progress(event.source)  # The loop runs, so this standby could take over.
+            elif not outcome.done():
                 outcome.set_result(event)
             elif event.source in (0, self._handle.value):
                 self._notice(event, _callbacks.on_running_loop)
@@ -163,7 +165,7 @@ class Lock(_library.HasHandle):
 
         with self._requesting(blocks, is_async=True) as turn:
             await turn.wait_async(self._wait_ms)
-            self._begin(pass_to_loop, turn)
+            self._begin(pass_to_loop, turn, is_async=True)
             self._take(await outcome)
         return self
 
@@ -358,6 +360,8 @@ class Lock(_library.HasHandle):
                     raise _lost(_library.error_of(_SESSION_CLOSED))
             finally:
                 self.abandon()
+        else:
+            _library.note_failure(self._handle)
         return self._is_abandoned
 
     @contextlib.contextmanager
@@ -458,10 +462,10 @@ class Lock(_library.HasHandle):
             give_back(handle)  # The release may not have begun: no thread, or Ctrl-C.
             raise
 
-    def _begin(self, receiver: Receiver, turn: Turn) -> None:
+    def _begin(self, receiver: Receiver, turn: Turn, *, is_async: bool = False) -> None:
         options = self._options
         self._handle = turn.handle = ctypes.c_uint64()
-        options.user = self._dispatcher.add(receiver)
+        options.user, options.roll_calls = self._dispatcher.add(receiver), is_async
         _library.begin(self._pool, self._key, turn.wait_ms, options, self._handle)
 
     def _take(self, outcome: Event) -> None:

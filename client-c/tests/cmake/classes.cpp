@@ -34,6 +34,25 @@ int main(int, char **argv) {
             assert(code_of([&] { first.wait_wanted(); }) == LEASEHOLD_BAD_HANDLE);
         }
         {
+            leasehold::Lock holder = one.lock("classes/standby");
+            leasehold::Lock standby = other.begin_lock("classes/standby");
+            standby.follow_standby();
+            leasehold::Call takeover = standby.begin_request_takeover("test", 1s);
+            leasehold::Group group = client.join("classes/group", 1, 600s);
+            leasehold::Lock partition;
+            bool is_ready = false, has_left = false;
+            auto handle = [&](const leasehold_event &event) {
+                is_ready |= standby.is_source_of(event) && event.kind == LEASEHOLD_EVENT_STANDBY_READY;
+                has_left |= event.kind == LEASEHOLD_EVENT_LEFT;
+                if (event.kind == LEASEHOLD_EVENT_PARTITION) partition = leasehold::Lock(leasehold_lock{event.source});
+            };
+            while (!is_ready || partition.token() == 0 || !takeover.wait(0ms)) client.dispatch(handle, 10ms);
+            assert(code_of([&] { holder.restart(); }) == LEASEHOLD_BAD_COMBINATION && holder.token() > 0);
+            partition.restart();
+            group.leave();
+            while (!has_left) client.dispatch(handle, 10ms);
+        }
+        {
             leasehold::Session pool = client.pool(600s);
             leasehold_options options = leasehold_default_options();
             options.shared = 1;

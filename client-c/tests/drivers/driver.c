@@ -189,6 +189,7 @@ static int join(request *r) {
     const leasehold_event *event;
     leasehold_options options = options_of(r);
     size_t cursor = events_len;
+    options.independent = (uint32_t)number(r, "independent", 0);
     int code = leasehold_begin_join(r->target->client, text(r, "key", key),
                                     (uint32_t)number(r, "partitions", 0), r->target->ttl_ms, 0,
                                     &options, &r->self->group, NULL);

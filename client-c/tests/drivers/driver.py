@@ -118,7 +118,7 @@ async def perform(name, verb, target_name, options):
                 return leader.token
     elif verb == "join":
         settings = seconds(options, progress_timeout="progress")
-        group = target.group(options["key"], int(options["partitions"]), **settings)
+        group = target.group(options["key"], int(options["partitions"]), independent="independent" in options, **settings)
         objects[name] = Worker(group)
         await asyncio.to_thread(group.run, objects[name].work)
     elif verb == "next":

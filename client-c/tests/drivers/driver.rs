@@ -208,6 +208,9 @@ impl Driver {
         if let Some(timeout) = request.duration("progress") {
             group = group.progress_timeout(timeout);
         }
+        if request.duration("independent").is_some() {
+            group = group.independent();
+        }
         let mut worker = group.patient().join().await?;
         loop {
             tokio::select! {

@@ -35,6 +35,7 @@ mod groups;
 mod handovers;
 mod order;
 mod progress;
+mod roll_calls;
 mod scene;
 mod servers;
 mod waiting;

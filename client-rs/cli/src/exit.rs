@@ -3,13 +3,13 @@
 //! | code | meaning |
 //! |---|---|
 //! | 0 | done; of `lock`: the command's own 0 |
-//! | 1 | `status`: a node is missing or far behind, but new locks are granted |
+//! | 1 | `status`: a node is missing or far behind, but new locks are granted; `holder`: nobody |
 //! | 2 | invalid arguments or input, or a confirmation was declined; nothing was done |
 //! | 120 | the lock was not acquired: held by another, or the wait was over |
 //! | 121 | the lock was lost; the command was ended |
 //! | 122 | the cluster is not available: no node reached, no majority, overloaded |
 //! | 123 | the cluster refused the request |
-//! | 124 | the request timed out, and its outcome is unknown |
+//! | 124 | the request timed out, and its outcome is unknown; `holder`: the logs do not tell |
 //! | 125 | `leasehold` itself failed |
 //! | 126, 127 | `lock`: the command cannot be run, is not found |
 //! | 128+n | `lock`: the command was ended by signal n |
@@ -24,6 +24,8 @@ use serde_json::{Value, json};
 
 /// Of `status`: the cluster works, but not all of its nodes do.
 pub(super) const DEGRADED: u8 = 1;
+/// Of `holder`: nobody held the key.
+pub(super) const NOBODY: u8 = 1;
 /// Wrong arguments or input.
 pub(super) const USAGE: u8 = 2;
 /// Another client holds the lock, or the wait timed out.
@@ -48,13 +50,13 @@ pub(super) const HELP: &str = "`leasehold COMMAND --help` explains a command.
 
 Exit codes:
   0      done (lock: the command's own 0)
-  1      status: a node is missing or far behind, but new locks are granted
+  1      status: a node is missing or far behind, but new locks are granted; holder: nobody
   2      invalid arguments or input, or a confirmation was declined
   120    the lock was not acquired: another client holds it, or the wait timed out
   121    the lock was lost; the command was ended
   122    the cluster is not available: it is unreachable, has no quorum, or is overloaded
   123    the cluster refused the request
-  124    the request timed out, and its outcome is unknown
+  124    the request timed out, and its outcome is unknown; holder: the logs do not tell
   125    leasehold itself failed
   126    lock: the command cannot be run
   127    lock: the command is not found

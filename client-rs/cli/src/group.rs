@@ -19,7 +19,7 @@ use super::{beside, hint, say};
 /// What `group run --help` says besides its options.
 const HELP: &str = "Each command receives these environment variables:
   LEASEHOLD_PARTITION    the number of its partition, starting at 0
-  LEASEHOLD_PARTITIONS   the number of partitions
+  LEASEHOLD_PARTITIONS   the value of --partitions
   LEASEHOLD_GROUP        the name of the group
   LEASEHOLD_KEY          the key of the partition's lock
   LEASEHOLD_TOKEN        fencing token, for everything that the command writes
@@ -61,6 +61,9 @@ struct RunArgs {
     /// Number of partitions, 1 to 1024; all workers must give the same number
     #[arg(long, value_name = "N")]
     partitions: u32,
+    /// A partition's work does not depend on their number, so --partitions may rise in a rolling deployment
+    #[arg(long)]
+    independent: bool,
     /// How long a dead worker's partitions stay without an owner, 1s to 10m; from 250ms with fast failover
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
@@ -108,6 +111,7 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
             .ttl(args.ttl)
             .grace(LIBRARY_GRACE)
             .lock_delay(args.lock_delay.unwrap_or_default());
+        let group = if args.independent { group.independent() } else { group };
         let group = if args.backoff { group } else { group.without_backoff() };
         Ok::<_, CliError>(group.join().await?)
     };
@@ -207,6 +211,7 @@ pub(super) fn object(status: &GroupStatus) -> Value {
         "workers": status.owners.iter().map(worker).collect::<Value>(),
         "unowned": status.unowned,
         "standbys": status.standbys,
+        "growing_to": status.growing_to,
     })
 }
 
@@ -228,6 +233,11 @@ fn show(name: &str, status: &GroupStatus) -> Result<(), CliError> {
     table.print()?;
     for Owner { label, failing, .. } in status.owners.iter().filter(|it| !it.failing.is_empty()) {
         say(&format!("failing on {label}: {}", ranges(failing)))?;
+    }
+    if let Some(count) = status.growing_to {
+        say(&format!(
+            "grows to {count} partitions once all workers state that, and all nodes run 0.12.0"
+        ))?;
     }
     match status.standbys {
         0 => Ok(()),

@@ -27,6 +27,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
             "observe",
             "why",
             "history",
+            "holder",
             "request-release",
         ],
     ),

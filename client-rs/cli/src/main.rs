@@ -18,6 +18,7 @@ mod guard;
 mod health;
 mod help;
 mod history;
+mod holder;
 mod json;
 mod links;
 mod listing;
@@ -102,6 +103,8 @@ enum Verb {
     Why(why::Args),
     /// Show who held a key, when, and how each hold ended
     History(history::Args),
+    /// Tell from the nodes' logs who held a key at a moment
+    Holder(holder::Args),
     /// Ask the holder of a key to release it
     RequestRelease(request_release::Args),
     /// Show the health of the cluster and its nodes
@@ -184,6 +187,7 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
         Verb::Observe(args) => shared(observe::run(&options, args)),
         Verb::Why(args) => asking(&options, why::run(&options, args)),
         Verb::History(args) => asking(&options, history::run(&options, args)),
+        Verb::Holder(args) => holder::run(&options, &args),
         Verb::RequestRelease(args) => asking(&options, request_release::run(&options, args)),
         Verb::Status(args) => asking(&options, status::run(&options, &args)),
         Verb::Top(args) => shared(top::run(&options, args)),

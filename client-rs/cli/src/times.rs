@@ -42,6 +42,14 @@ pub(super) fn moment_ms(text: &str) -> Result<u64, String> {
     Ok(wall_ms().map_err(|error| error.to_string())?.saturating_sub(ago_ms))
 }
 
+/// Like `moment_ms`, but a whole day is no answer.
+pub(super) fn instant_ms(text: &str) -> Result<u64, String> {
+    if is_on_calendar(text) && !text.contains(':') {
+        return Err("add the time of day, as in 2026-01-31T10:15:00Z".to_owned());
+    }
+    moment_ms(text)
+}
+
 /// Whether it is meant as a date or a time of day, in any notation, and not as a duration.
 fn is_on_calendar(text: &str) -> bool {
     let is_dotted_date = text.split('.').filter(|part| part.parse::<u16>().is_ok()).count() == 3;

@@ -90,6 +90,9 @@ pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Fact
                 && past.holds.iter().all(|loss| loss.ended_ms < end.at_ms);
         }
     }
+    if let Some(end) = read.info.last_end.as_ref().filter(|end| end.reason == EndReason::Released) {
+        crash = past.holds.iter().find(|it| it.token == end.token).and_then(|it| it.cause.clone());
+    }
     let quarantine =
         if read.info.holders.is_empty() { health::quarantine(client).await } else { None };
     let details = client.waiter_details(&read.info).await?;

@@ -60,16 +60,28 @@ pub(crate) async fn call(
             valid_for.map(|time| one(RenewResponse { valid_for: messages::valid_for(time) }))
         }
         "Release" => {
-            let ReleaseRequest { handle, lost } = read(body).await?;
+            let ReleaseRequest { handle, lost, failed } = read(body).await?;
             let hold = messages::handle(&handle)?;
-            let ended = if lost { hold.expire(client).await } else { hold.release(client).await };
+            let ended = if lost {
+                hold.expire(client).await
+            } else if failed {
+                hold.abandon_after(client, Duration::ZERO).await
+            } else {
+                hold.release(client).await
+            };
             ended.map(|()| one(ReleaseResponse {}))
         }
         "ReleaseLater" => {
-            let ReleaseLaterRequest { handle, delay } = read(body).await?;
+            let ReleaseLaterRequest { handle, delay, abandon_after } = read(body).await?;
             let delay = messages::duration("delay", delay, Duration::ZERO)?;
             let hold = messages::handle(&handle)?;
-            hold.release_after(client, delay).await.map(|()| one(ReleaseResponse {}))
+            let ended = if abandon_after.is_some() {
+                let after = messages::duration("abandon_after", abandon_after, Duration::ZERO)?;
+                hold.abandon_after(client, after).await
+            } else {
+                hold.release_after(client, delay).await
+            };
+            ended.map(|()| one(ReleaseResponse {}))
         }
         "Proclaim" => {
             let ProclaimRequest { handle, value } = read(body).await?;

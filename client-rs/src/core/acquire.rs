@@ -32,6 +32,7 @@ use super::options::{Further, Options};
 use super::patience::LAST_ANSWER;
 use super::release::drift;
 use super::requeue::Aside;
+use super::roll_call::RollCall;
 use super::settle::{Adoption, OWN_GRANT, Versions};
 use super::{
     Core, Event, ExchangeId, Held, HoldChange, Key, LeaseKey, OPS_MAX, OpId, SessionId, Timer,
@@ -123,6 +124,7 @@ pub(crate) struct Op {
     pub(super) aside: Aside,
     /// The number under which it was last answered with `queued`.
     pub(super) queued_as: Option<Number>,
+    pub(super) roll_call: RollCall,
     /// Whether its only attempt found its lease dead, so that it cannot have been granted.
     found_lease_dead: bool,
     /// How often it was moved to a new lease after its own had turned out dead.
@@ -294,6 +296,7 @@ impl Core {
             waits_for: None,
             aside: Aside::NEVER,
             queued_as: None,
+            roll_call: RollCall::NONE,
             found_lease_dead: false,
             moves: 0,
             timed: false,

@@ -140,7 +140,9 @@ pub(crate) enum Work {
     /// The library runs the work, so any end of the hold interrupts it.
     Running,
     Finished,
-    /// The work has returned an error, or its guard was dropped without `release` or `finish`.
+    /// Its guard was dropped without `release` or `finish`, so it may have failed.
+    Dropped,
+    /// The work has returned an error.
     Failed,
     Interrupted,
 }
@@ -305,8 +307,8 @@ impl HoldCell {
 
     /// Counts a dropped guard or partition as a failure, unless the library knows how the work has ended.
     pub(crate) fn note_drop(&self) {
-        let (unknown, failed) = (Work::Unknown as u8, Work::Failed as u8);
-        let _ = self.work.compare_exchange(unknown, failed, Ordering::AcqRel, Ordering::Acquire);
+        let (unknown, dropped) = (Work::Unknown as u8, Work::Dropped as u8);
+        let _ = self.work.compare_exchange(unknown, dropped, Ordering::AcqRel, Ordering::Acquire);
     }
 
     pub(crate) fn leave_to_monitors(&self) {
@@ -318,8 +320,14 @@ impl HoldCell {
     }
 
     pub(crate) fn work(&self) -> Work {
-        let states =
-            [Work::Unknown, Work::Running, Work::Finished, Work::Failed, Work::Interrupted];
+        let states = [
+            Work::Unknown,
+            Work::Running,
+            Work::Finished,
+            Work::Dropped,
+            Work::Failed,
+            Work::Interrupted,
+        ];
         states[usize::from(self.work.load(Ordering::Acquire))]
     }
 

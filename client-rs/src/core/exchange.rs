@@ -18,10 +18,12 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use super::acquire::NO_LEASE;
 use super::interrupted::LeaseEnd;
 use super::renew::risk_of;
+use super::roll_call::is_roll_call;
 use super::transport::{Answer, Class, Event, Exchange, Finished, Refusal, Retry, Slot, keeps_out};
 use super::{BatchId, CallId, Core, ExchangeId, LeaseKey, OpId, WatchId};
 use crate::clock::BootTime;
 use crate::error::Failure;
+use leasehold_protocol::work::Unfinished;
 
 /// The owner of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,7 +230,8 @@ impl Core {
         };
         let Request::Command(CommandRequest { mut command, .. }) = request else { return None };
         self.spare_key.recover(&mut command);
-        let numbers = command.into_caller()?.acks;
+        let mut numbers = command.into_caller()?.acks;
+        numbers.pop_if(|last| Unfinished::of(*last).is_some());
         (!numbers.is_empty()).then(|| Acks { lease: self.ops[&op].lease, numbers })
     }
 
@@ -299,6 +302,11 @@ impl Core {
     fn attempt_failed(&mut self, refusal: Refusal) {
         let owner = self.note_answer(refusal.answer, &refusal.reply);
         let code = refusal.why.code;
+        if let Owner::Acquire(op) = owner
+            && is_roll_call(&refusal)
+        {
+            return self.roll_called(op, &refusal);
+        }
         if !self.retries(owner, code) {
             let finished = self.transport.give_up(refusal);
             return self.finished(finished);

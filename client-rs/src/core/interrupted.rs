@@ -8,7 +8,7 @@
 //! |---|---|
 //! | finished | released |
 //! | running or interrupted | lost |
-//! | failed | lost if it has a lock-delay, and otherwise like unknown work |
+//! | failed or dropped | lost if it has a lock-delay, and otherwise like unknown work |
 //! | unknown | released, but lost in the last fifth of its TTL: a careful holder stops just *before* a loss |
 //!
 //! This decides only what the cluster does next. The release of a valid hold never reports a loss.
@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
 use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT};
+use leasehold_protocol::work::Unfinished;
 
 use super::acquire::Op;
 use super::cell::{LossCause, RiskCause, Work};
@@ -45,6 +46,18 @@ impl Op {
         // A handover does not tell the lock-delay. The cluster knows it.
         let was_taken_over = self.session == NO_SESSION;
         self.cell.is_some() && (self.options.delay_ms > 0 || was_taken_over)
+    }
+
+    /// Returns what its release says about its work.
+    pub(super) fn unfinished(&self) -> Option<Unfinished> {
+        let cell = self.cell.as_ref()?;
+        let is_lost = cell.lost().is_some_and(|cause| cause != LossCause::SessionClosed);
+        match cell.work() {
+            Work::Running | Work::Failed | Work::Interrupted => Some(Unfinished::Failed),
+            _ if self.end == LeaseEnd::RanOut || is_lost => Some(Unfinished::Failed),
+            Work::Dropped => Some(Unfinished::Dropped),
+            Work::Unknown | Work::Finished => None,
+        }
     }
 
     /// Whether it must end like a lost hold.
@@ -80,10 +93,14 @@ impl Core {
         let was_only_slow = || lease.cell.risk(self.now) == Some(RiskCause::NoProgress);
         match cell.work() {
             Work::Running | Work::Interrupted if is_overdue => LeaseEnd::RanOut,
-            Work::Unknown | Work::Failed if is_overdue && is_nearly_over() && !was_only_slow() => {
+            Work::Unknown | Work::Dropped | Work::Failed
+                if is_overdue && is_nearly_over() && !was_only_slow() =>
+            {
                 LeaseEnd::RanOut
             }
-            Work::Running | Work::Failed | Work::Interrupted if op.needs_delay() => {
+            Work::Running | Work::Dropped | Work::Failed | Work::Interrupted
+                if op.needs_delay() =>
+            {
                 LeaseEnd::Abandon
             }
             _ => op.end,

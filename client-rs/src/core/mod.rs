@@ -57,6 +57,7 @@ mod renew;
 mod reports;
 mod requeue;
 mod rng;
+mod roll_call;
 mod session;
 mod settle;
 mod side_session;
@@ -137,6 +138,8 @@ ids! {
 pub(crate) enum Event {
     /// An acquire ended.
     Acquired { op: OpId, result: Result<Held, Failure> },
+    /// A switch-over asks whether the program of a waiting acquire runs: see `answer_roll_call`.
+    RollCall { op: OpId },
     /// A reported hold has changed. If it has several keys, this names the first.
     Hold {
         #[cfg_attr(

@@ -130,7 +130,7 @@ impl Options {
     }
 
     /// Returns the failure for a refused acquire, with both numbers if the refusal is a mismatch.
-    pub(super) fn refusal(&self, code: ErrorCode, token: Token) -> Failure {
+    pub(crate) fn refusal(&self, code: ErrorCode, token: Token) -> Failure {
         let wanted = self.mode.permit_count().unwrap_or(0);
         match code {
             ErrorCode::LIMIT_MISMATCH => {

@@ -6,9 +6,11 @@ use std::time::Duration;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Number;
+use leasehold_protocol::limits::ACKS_MAX;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::{AbandonLaterRequest, Request, ShortenRequest};
+use leasehold_protocol::work::Unfinished;
 
 use super::acquire::{Cancel, Op, Release};
 use super::cell::LossCause;
@@ -244,7 +246,10 @@ impl Core {
         let remaining_ms = op.is_released_early().then(|| {
             op.kept_until.before(drift(lease.ttl)).since(self.now).as_micros().div_ceil(1000) as u32
         });
-        if op.own_lease.is_some() && op.is_interrupted() {
+        let unfinished = op.unfinished();
+        // Only an abandon carries a cause for a lease of its own. It must bring no lock-delay that is not due.
+        let has_only_a_cause = unfinished == Some(Unfinished::Failed) && !op.needs_delay();
+        if op.own_lease.is_some() && (op.is_interrupted() || has_only_a_cause) {
             let lease = (lease.shard, lease.id?, lease.secret);
             let abandon = self.build_abandon(lease, op.end, ms);
             return Some(match remaining_ms {
@@ -269,7 +274,13 @@ impl Core {
                 Command::ReleaseOwn { lease: lease.id?, secret: lease.secret, key, token };
             return Some(as_request(lease.shard, ms, command));
         }
-        let caller = lease.caller(Number(op.number?.0 + 2))?;
+        let mut caller = lease.caller(Number(op.number?.0 + 2))?;
+        if let Some(unfinished) = unfinished {
+            if caller.acks.len() == ACKS_MAX {
+                lease.numbers.put_back(caller.acks.split_off(ACKS_MAX - 1));
+            }
+            unfinished.add_to(&mut caller);
+        }
         let command = if op.more.is_empty() && !op.release?.by_acquire {
             Command::Release { caller, key, token }
         } else {

@@ -4,8 +4,10 @@
 //! watches. Results are delivered after the core's lock is released, because waking a caller runs
 //! the caller's code.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::Reply;
 use tokio::sync::oneshot;
 
@@ -85,16 +87,20 @@ impl Delivery {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Completions(IdTable<u64, Completion>);
+pub(crate) struct Completions {
+    waiting: IdTable<u64, Completion>,
+    /// A roll call wakes its caller by using its `Answer` up. These replace them, until the callers fetch them.
+    called: BTreeMap<OpId, Answer<Held>>,
+}
 
 impl Completions {
     pub(super) fn new() -> Self {
-        Self(IdTable::new())
+        Self { waiting: IdTable::new(), called: BTreeMap::new() }
     }
 
     fn wait<T>(&mut self, id: u64, kind: fn(Waiter<T>) -> Completion) -> Answer<T> {
         let (sender, receiver) = oneshot::channel();
-        self.0.insert(id, kind(sender));
+        self.waiting.insert(id, kind(sender));
         receiver
     }
 
@@ -103,7 +109,7 @@ impl Completions {
     }
 
     pub(super) fn of_release(&mut self, op: OpId, waiter: Waiter<()>) {
-        self.0.insert(op.0, Completion::Done(waiter));
+        self.waiting.insert(op.0, Completion::Done(waiter));
     }
 
     /// Of a renewal or a change.
@@ -117,27 +123,27 @@ impl Completions {
 
     pub(super) fn of_close(&mut self, session: SessionId) -> Answer<()> {
         let (sender, receiver) = oneshot::channel();
-        match self.0.get_mut(&session.0) {
+        match self.waiting.get_mut(&session.0) {
             Some(Completion::Closed(waiters)) => waiters.push(sender),
-            _ => self.0.insert(session.0, Completion::Closed(vec![sender])),
+            _ => self.waiting.insert(session.0, Completion::Closed(vec![sender])),
         }
         receiver
     }
 
     pub(super) fn of_watch(&mut self, watch: WatchId) -> Arc<Signal> {
         let ready = Arc::new(Signal::default());
-        self.0.insert(watch.0, Completion::Watched(Arc::clone(&ready)));
+        self.waiting.insert(watch.0, Completion::Watched(Arc::clone(&ready)));
         ready
     }
 
     /// Returns the number of acquires that callers wait for.
     pub(super) fn acquires(&self) -> usize {
-        self.0.count(|completion| matches!(completion, Completion::Acquired(_)))
+        self.waiting.count(|completion| matches!(completion, Completion::Acquired(_)))
     }
 
     /// Nobody waits for this id any more. Drop the result only after the core's lock is released.
     pub(super) fn forget(&mut self, id: u64) -> Option<Completion> {
-        self.0.remove(&id)
+        self.waiting.remove(&id)
     }
 
     /// Returns what to report for an event; `None` if nobody waits for it.
@@ -145,16 +151,17 @@ impl Completions {
         let id = match &event {
             Event::Hold { cell, .. } => return Some(Delivery::Changed(Arc::clone(cell))),
             Event::Watched { watch } => {
-                let Completion::Watched(ready) = self.0.get(&watch.0)? else { return None };
+                let Completion::Watched(ready) = self.waiting.get(&watch.0)? else { return None };
                 return Some(Delivery::Watched(Arc::clone(ready)));
             }
+            Event::RollCall { op } => return self.wake_for_roll_call(*op),
             Event::Acquired { op, .. } | Event::Released { op, .. } => op.0,
             Event::Renewed { call, .. }
             | Event::Changed { call, .. }
             | Event::Answered { call, .. } => call.0,
             Event::Closed { session, .. } => session.0,
         };
-        Some(match (self.0.remove(&id)?, event) {
+        Some(match (self.waiting.remove(&id)?, event) {
             (Completion::Acquired(waiter), Event::Acquired { result, .. }) => {
                 Delivery::Acquired(waiter, result)
             }
@@ -174,9 +181,26 @@ impl Completions {
         })
     }
 
+    fn wake_for_roll_call(&mut self, op: OpId) -> Option<Delivery> {
+        let is_woken = self.called.contains_key(&op);
+        let Completion::Acquired(waiter) = self.waiting.get_mut(&op.0).filter(|_| !is_woken)?
+        else {
+            return None;
+        };
+        let (next_waiter, next_answer) = oneshot::channel();
+        self.called.insert(op, next_answer);
+        let woken = std::mem::replace(waiter, next_waiter);
+        Some(Delivery::Acquired(woken, Err(Failure::of(ErrorCode::RESYNC))))
+    }
+
+    /// Returns the next `Answer` of an acquire, if a roll call has used its last one up.
+    pub(super) fn after_roll_call(&mut self, op: OpId) -> Option<Answer<Held>> {
+        self.called.remove(&op)
+    }
+
     /// Ends all waits with this failure.
     pub(super) fn fail_all(&mut self, failure: &Failure) -> Vec<Delivery> {
-        let all = self.0.ids(|_| true).into_iter().filter_map(|id| self.0.remove(&id));
+        let all = self.waiting.ids(|_| true).into_iter().filter_map(|id| self.waiting.remove(&id));
         all.map(|completion| Delivery::Failed(completion, failure.clone())).collect()
     }
 }

@@ -397,7 +397,14 @@ impl Inner {
 
     /// The caller of an acquire has gone.
     pub(crate) fn forget_acquire(&mut self, op: OpId) -> Option<Completion> {
+        // Nobody has polled that answer, so its drop wakes nobody.
+        self.completions.after_roll_call(op);
         self.completions.forget(op.0)
+    }
+
+    /// See `Completions::after_roll_call`.
+    pub(crate) fn after_roll_call(&mut self, op: OpId) -> Option<Answer<Held>> {
+        self.completions.after_roll_call(op)
     }
 
     /// The caller of a call has gone.

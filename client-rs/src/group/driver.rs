@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::group::accepts_value;
 use leasehold_protocol::ids::Token;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 use super::Group;
 use super::keys::{Keys, Role, count_value, worker_value};
 use super::member::{Action, Member};
-use super::partition::{Partition, Tenure};
+use super::partition::{Count, PUBLISH_AGAIN_AFTER, Partition, Tenure};
 use super::restarts::Restarts;
 use crate::client::random_secret;
 use crate::clock::BootTime;
@@ -21,9 +22,6 @@ use crate::error::{Error, ErrorKind, runtime_ended};
 use crate::lock::{Guard, HoldMonitor, LockRequest};
 use crate::session::Session;
 use crate::watch::{Watch, WatchFrom, WatchItem, WatchTarget};
-
-/// Pause before a value that the cluster has refused is sent again.
-const PUBLISH_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// What the task of a lock tells the driver: each at most once, and the end last.
 enum Report {
@@ -43,6 +41,10 @@ pub(super) struct Driver {
     restarts: Restarts,
     /// The value of the worker's key, for the task that holds it.
     value: watch::Sender<String>,
+    /// `Member::count`, for the tasks that hold partitions.
+    count: watch::Sender<u32>,
+    /// Passes `Action::Grow` to the task that holds the permit.
+    grow: watch::Sender<()>,
     watch: Watch,
     is_watching: bool,
     /// The locks that `join` has taken, until the member asks for them.
@@ -65,9 +67,11 @@ impl Driver {
         let mut driver = Self {
             id: u128::from_le_bytes(random_secret()?.0) as u64,
             session: client.session(group.ttl)?,
-            member: Member::new(keys.clone(), shard, group.partitions),
+            member: Member::new(keys.clone(), shard, group.partitions, group.is_independent),
             restarts: Restarts::new(group.backs_off),
             value: watch::Sender::new(first_value()),
+            count: watch::Sender::new(group.partitions),
+            grow: watch::Sender::new(()),
             watch: client.watch(WatchTarget::prefix(keys.prefix.clone()), WatchFrom::State)?,
             is_watching: true,
             initial: BTreeMap::new(),
@@ -83,13 +87,15 @@ impl Driver {
         if driver.group.is_patient {
             return Ok(driver);
         }
-        for role in [Role::Size, Role::Worker] {
-            let request = driver.request(role).no_wait();
-            match request.await {
+        let mut roles = [Role::Size, Role::Worker].into_iter().peekable();
+        while let Some(&role) = roles.peek() {
+            match driver.request(role).no_wait().await {
                 Ok(guard) => drop(driver.initial.insert(role, guard)),
                 Err(error) if error.kind() == ErrorKind::Held => break,
+                Err(error) if driver.member.adopts_count(&error) => continue,
                 Err(error) => return Err(explain(&driver.group, error)),
             }
+            roles.next();
         }
         Ok(driver)
     }
@@ -103,8 +109,11 @@ impl Driver {
                 match action {
                     Action::Acquire(role) => self.acquire(role),
                     Action::GiveUp(role) => drop(self.wanted.remove(&role)),
+                    Action::Grow => self.grow.send_replace(()),
                 }
             }
+            let count = self.member.count();
+            self.count.send_if_modified(|shown| std::mem::replace(shown, count) != count);
             let value = worker_value(&self.restarts.failing(now), self.member.seen());
             self.value.send_if_modified(|shown| std::mem::replace(shown, value) != *shown);
             if let Some(result) = self.member.outcome() {
@@ -192,7 +201,8 @@ impl Driver {
     }
 
     fn request(&self, role: Role) -> LockRequest {
-        let Group { partitions, lock_delay, progress_timeout, .. } = self.group;
+        let Group { lock_delay, progress_timeout, .. } = self.group;
+        let partitions = self.member.count();
         let request = self.session.lock(self.keys.key(role, self.id));
         match role {
             Role::Partition(_) => {
@@ -200,8 +210,12 @@ impl Driver {
                 progress_timeout.into_iter().fold(request, LockRequest::progress_timeout)
             }
             Role::Worker => request.value(first_value()).patient(),
-            Role::Size => request.permits(1, partitions).patient(),
+            Role::Size => request.value(self.permit_value()).permits(1, partitions).patient(),
         }
+    }
+
+    fn permit_value(&self) -> String {
+        if self.group.is_independent { accepts_value(self.group.partitions) } else { String::new() }
     }
 
     /// Starts the task that requests a lock and keeps it.
@@ -212,6 +226,8 @@ impl Driver {
         let (wanted, stop) = oneshot::channel();
         self.wanted.insert(role, wanted);
         let (worker, value) = (self.out.clone(), self.value.subscribe());
+        let count = Count { requested: self.member.count(), present: self.count.subscribe() };
+        let (grow, permit_value) = (self.grow.subscribe(), self.permit_value());
         self.tasks.spawn(async move {
             let report = |report| drop(reporter.send(report));
             let result = if let Role::Partition(number) = role {
@@ -222,7 +238,7 @@ impl Driver {
                     report(Report::Partition(partition));
                     Some(hold)
                 };
-                let tenure = Tenure { number, request, grace, out, stop, worker };
+                let tenure = Tenure { number, request, grace, count, out, stop, worker };
                 let (result, hold) = tokio::join!(tenure.run(), relay);
                 if let Some(hold) = hold
                     && hold.state() == HoldState::Lost(LossCause::Forced)
@@ -238,6 +254,7 @@ impl Driver {
                     tokio::select! {
                         _ = guard.lost() => {}
                         () = publish(&guard, value), if role == Role::Worker => {}
+                        () = ask_to_grow(&guard, permit_value, grow), if role == Role::Size => {}
                     }
                     Ok(false)
                 };
@@ -286,13 +303,22 @@ async fn publish(key: &Guard, mut wanted: watch::Receiver<String>) {
     }
 }
 
+async fn ask_to_grow(permit: &Guard, value: String, mut asked: watch::Receiver<()>) {
+    while asked.changed().await.is_ok() {
+        // The member asks again until the group has grown.
+        let _ = permit.set_value(value.clone()).await;
+    }
+}
+
 /// Rewords the refusal of the group's semaphore.
 fn explain(group: &Group, error: Error) -> Error {
     let (ErrorCode::LIMIT_MISMATCH, Some(theirs)) = (error.code(), error.limit()) else {
         return error;
     };
     let (name, ours) = (&group.name, group.partitions);
+    let advice =
+        if ours > theirs { "; only workers with independent partitions can add some" } else { "" };
     error.with_message(format!(
-        "the group {name} has {theirs} partitions, but this worker states {ours}"
+        "the group {name} has {theirs} partitions, but this worker states {ours}{advice}"
     ))
 }

@@ -4,21 +4,20 @@
 //! |---|---|
 //! | `0`, `1`, … | the owner of that partition, with the value `partitions=COUNT` |
 //! | `worker-ID` | one worker, while it is a member; the value `failing=0,3,seen=TOKEN` names partitions whose work fails, and the newest worker that it has seen |
-//! | `size` | every member, and every worker that is still leaving: a semaphore with as many permits as there are partitions |
+//! | `size` | every member, and every worker that is still leaving: a semaphore with as many permits as there are partitions. An independent worker's value is `accepts=COUNT` |
 //!
 //! The tag puts all of them into one shard. So every worker sees their changes in the same order, and
 //! a worker is known by one lease.
 
 use leasehold_protocol::error::ErrorCode;
-pub(super) use leasehold_protocol::group::Role;
-use leasehold_protocol::group::{INFIX, SIZE, WORKER};
+use leasehold_protocol::group::{FAILING, INFIX, SIZE, WORKER};
+pub(super) use leasehold_protocol::group::{Role, failing_of};
 use leasehold_protocol::ids::Token;
 use leasehold_protocol::shard::check_key;
 
 use crate::error::Error;
 
 const COUNT: &str = "partitions=";
-const FAILING: &str = "failing=";
 const SEEN: &str = "seen=";
 
 /// Returns the value of a worker's key. It fits into a value even if all 1,024 partitions fail.
@@ -30,12 +29,6 @@ pub(super) fn worker_value(failing: &[u32], seen: Token) -> String {
 /// Reads the token in the result of `worker_value`.
 pub(super) fn seen_of(value: &[u8]) -> Option<Token> {
     str::from_utf8(value).ok()?.rsplit_once(SEEN)?.1.parse().ok().map(Token)
-}
-
-/// Reads the partitions in the result of `worker_value`.
-pub(super) fn failing_of(value: &[u8]) -> Vec<u32> {
-    let list = str::from_utf8(value).ok().and_then(|value| value.strip_prefix(FAILING));
-    list.unwrap_or_default().split(',').filter_map(|number| number.parse().ok()).collect()
 }
 
 /// Returns the value with which a worker of this many partitions holds each of them.

@@ -8,10 +8,15 @@
 //! - A hold outlasts a permit that is forced free, and a lock-delay outlasts the lease. So a worker
 //!   claims nothing while its view shows either from what may be another count. So the permit
 //!   needs no lock-delay of its own.
+//!
+//! An independent worker joins with the group's count if it has stated more, and shows its own number in its permit.
+//! The cluster raises the count once all permits do (`server/core/src/resize.rs`). The owners then write the new count
+//! into their holds, after which the rules above let the new partitions be claimed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, ShardId, Token};
 
 use super::keys::{Keys, Role};
@@ -35,6 +40,9 @@ const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
 /// How long a newcomer waits for the first answer of another worker.
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
+/// How often the cluster is asked whether the group can grow, apart from when a worker has gone.
+const GROW_EVERY: Duration = Duration::from_secs(5);
+
 /// What to do about one of the group's locks.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
@@ -42,6 +50,8 @@ pub(super) enum Action {
     Acquire(Role),
     /// Cancel the request, or stop the work and release the lock.
     GiveUp(Role),
+    /// Set the permit's value again, which makes the cluster check whether the group can grow.
+    Grow,
 }
 
 /// The state of a lock that this worker has requested.
@@ -58,6 +68,12 @@ enum Claim {
 pub(super) struct Member {
     keys: Keys,
     shard: ShardId,
+    stated: u32,
+    is_independent: bool,
+    /// When the oldest member asks next whether the group can grow.
+    grow_at: Option<BootTime>,
+    /// Whether the group has grown since this worker's last claims.
+    has_grown: bool,
     view: View,
     /// False between the pages of a state.
     is_view_whole: bool,
@@ -87,10 +103,14 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(keys: Keys, shard: ShardId, partitions: u32) -> Self {
+    pub(super) fn new(keys: Keys, shard: ShardId, partitions: u32, is_independent: bool) -> Self {
         Self {
             keys,
             shard,
+            stated: partitions,
+            is_independent,
+            grow_at: None,
+            has_grown: false,
             view: View::new(partitions),
             is_view_whole: false,
             me: Me { lease: LeaseId(0), is_member: false },
@@ -112,10 +132,13 @@ impl Member {
 
     /// Applies an item of the group's watch.
     pub(super) fn observe(&mut self, now: BootTime, item: &WatchItem) {
+        let permits = self.view.permits + self.view.standbys;
         match item {
             WatchItem::State { shard, keys, first, last, .. } if *shard == self.shard => {
                 if *first {
-                    self.view = View::new(self.view.lines.len() as u32);
+                    let count = self.count();
+                    self.view = View::new(self.stated);
+                    self.view.set_count(count);
                 }
                 for info in keys {
                     self.view.load(&self.keys, info);
@@ -129,7 +152,24 @@ impl Member {
             }
             _ => return,
         }
+        if self.view.permits + self.view.standbys < permits {
+            self.grow_at = None;
+        }
         self.plan_soon(now);
+    }
+
+    /// Returns the number of partitions that the group has, as far as this worker knows.
+    pub(super) const fn count(&self) -> u32 {
+        self.view.lines.len() as u32
+    }
+
+    /// Returns whether a refusal of the permit names a count with which this worker can ask again.
+    pub(super) fn adopts_count(&mut self, refusal: &Error) -> bool {
+        let is_mismatch = refusal.code() == ErrorCode::LIMIT_MISMATCH;
+        let count = refusal
+            .limit()
+            .filter(|count| self.is_independent && is_mismatch && *count <= self.stated);
+        count.map(|count| self.view.set_count(count)).is_some()
     }
 
     /// Records a grant, and returns whether it may be used. `is_pinned` says whether the last permit
@@ -159,6 +199,7 @@ impl Member {
         }
         let rest = match result {
             Ok(is_unasked) => (is_unasked && !was_given_up).then_some(REST),
+            Err(error) if role == Role::Size && self.adopts_count(&error) => None,
             Err(error) => match (error.kind(), role) {
                 (ErrorKind::Held, _) => Some(SHORT_REST),
                 (ErrorKind::Lost, Role::Partition(_)) => None,
@@ -207,7 +248,7 @@ impl Member {
     /// Returns when `decide` must be called, unless something happens earlier.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let pauses = self.rests.values().chain(self.forced.values());
-        pauses.copied().chain(self.plan_at).chain(self.linger_until).min()
+        pauses.copied().chain(self.plan_at).chain(self.linger_until).chain(self.grow_at).min()
     }
 
     /// Returns what follows from the reports so far, and from the time.
@@ -219,6 +260,7 @@ impl Member {
             self.plan_soon(now);
         }
         self.acquire(Role::Size);
+        self.grow_at.take_if(|at| *at <= now);
         // Others trust the holds of a member, so the claims under a lost permit must end first.
         let has_stale_claims = !self.is_count_settled && self.has_partitions();
         if self.is_leaving {
@@ -233,6 +275,7 @@ impl Member {
         let is_plan_due = self.plan_at.take_if(|at| *at <= now).is_some();
         if self.is_view_whole {
             self.give_way();
+            self.grow(now);
             if is_plan_due {
                 let roster = Roster::of(&self.view);
                 self.answer_newcomers(&roster);
@@ -261,6 +304,23 @@ impl Member {
             return roster.counted;
         }
         self.view.workers.values().copied().collect()
+    }
+
+    /// Follows a growth of the group, or asks for one. Only a member's view is newer than its permit.
+    fn grow(&mut self, now: BootTime) {
+        if !self.is_independent || !self.me.is_member {
+            return;
+        }
+        let count = self.view.limit.min(self.stated);
+        if count > self.count() {
+            self.view.set_count(count);
+            self.has_grown = true;
+        }
+        let is_oldest = self.view.workers.values().next() == Some(&self.me.lease);
+        if is_oldest && self.count() < self.stated && self.grow_at.is_none() {
+            self.grow_at = Some(now.after(GROW_EVERY));
+            self.actions.push(Action::Grow);
+        }
     }
 
     fn answer_newcomers(&mut self, roster: &Roster) {
@@ -308,12 +368,15 @@ impl Member {
             _ => None,
         });
         let numbers = plan::claims(&self.view, counted, self.me, wanted);
-        let expects_more = self.view.expects_standby(counted) || self.view.is_gathering(counted);
+        let expects_more = self.view.expects_standby(counted)
+            || self.view.is_gathering(counted)
+            || self.has_grown && self.view.has_joining(counted);
         if numbers.is_empty() || !expects_more {
             self.deferred_until = None;
         } else if now < *self.deferred_until.get_or_insert(now.after(SUCCESSOR_WAIT)) {
             return self.plan_soon(now);
         }
+        self.has_grown &= numbers.is_empty() && expects_more;
         for number in numbers {
             self.acquire(Role::Partition(number));
         }

@@ -1,4 +1,4 @@
-//! Partition groups: a fixed number of partitions, shared evenly among the workers that are alive.
+//! Partition groups: numbered partitions, shared evenly among the workers that are alive.
 //!
 //! ```no_run
 //! # async fn example(client: leasehold::Client) -> Result<(), leasehold::Error> {
@@ -53,7 +53,7 @@ const GRACE_MAX: Duration = Duration::from_secs(600);
 
 impl Client {
     /// Begins to join the group with this name, which has 1 to 1,024 partitions. All its workers
-    /// must state the same number. Its locks are the keys that begin with `NAME/{group}/`.
+    /// must state the same number, unless they are [independent](Group::independent). Its locks are the keys that begin with `NAME/{group}/`.
     pub fn group(&self, name: impl Into<String>, partitions: u32) -> Group {
         let (client, name, lock_delay) = (self.clone(), name.into(), Duration::ZERO);
         let (grace, progress_timeout) = (None, None);
@@ -66,6 +66,7 @@ impl Client {
             lock_delay,
             progress_timeout,
             is_patient: false,
+            is_independent: false,
             backs_off: true,
         }
     }
@@ -83,6 +84,7 @@ pub struct Group {
     lock_delay: Duration,
     progress_timeout: Option<Duration>,
     is_patient: bool,
+    is_independent: bool,
     backs_off: bool,
 }
 
@@ -112,6 +114,13 @@ impl Group {
     /// `LockRequest::progress_timeout`. The worker joins again when that work has ended.
     pub const fn progress_timeout(mut self, timeout: Duration) -> Self {
         self.progress_timeout = Some(timeout);
+        self
+    }
+
+    /// Declares that the work of a partition does not depend on their number, as in a Kafka topic. This
+    /// worker may then state more partitions than the group has. They start once all workers do.
+    pub const fn independent(mut self) -> Self {
+        self.is_independent = true;
         self
     }
 

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use leasehold_protocol::ids::Token;
 use leasehold_protocol::lease::margin;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use super::keys::count_value;
 use crate::clock::BootTime;
 use crate::core::Work;
 use crate::error::Error;
-use crate::lock::{HoldMonitor, LockRequest};
+use crate::lock::{Guard, HoldMonitor, LockRequest};
 
 /// A partition that this worker owns. Dropping it releases the partition, and the group's lock-delay
 /// follows unless you call `finish`. Under `Group::run_until` and its like, the release waits for the end of the
@@ -226,11 +227,37 @@ impl PartitionMonitor {
     }
 }
 
+/// Pause before a value that the cluster has refused is sent again.
+pub(super) const PUBLISH_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// The group's number of partitions, which the value of each hold shows.
+pub(super) struct Count {
+    pub(super) requested: u32,
+    pub(super) present: watch::Receiver<u32>,
+}
+
+impl Count {
+    /// Keeps the value up to date as the group grows. Never returns.
+    async fn follow(mut self, hold: &Guard) {
+        let mut shown = self.requested;
+        while let Ok(count) =
+            self.present.wait_for(|count| *count > shown).await.map(|count| *count)
+        {
+            match hold.set_value(count_value(count)).await {
+                Ok(()) => shown = count,
+                Err(_) => tokio::time::sleep(PUBLISH_AGAIN_AFTER).await,
+            }
+        }
+        std::future::pending::<()>().await;
+    }
+}
+
 /// The claim of one partition, from the request to the release.
 pub(super) struct Tenure {
     pub(super) number: u32,
     pub(super) request: LockRequest,
     pub(super) grace: Duration,
+    pub(super) count: Count,
     pub(super) out: mpsc::Sender<Partition>,
     /// Resolves when the partition must be given up.
     pub(super) stop: oneshot::Receiver<()>,
@@ -241,7 +268,7 @@ pub(super) struct Tenure {
 impl Tenure {
     /// Returns whether the work has ended unasked.
     pub(super) async fn run(self) -> Result<bool, Error> {
-        let Self { number, request, grace, out, mut stop, worker } = self;
+        let Self { number, request, grace, count, out, mut stop, worker } = self;
         let mut guard = tokio::select! {
             biased;
             _ = &mut stop => return Ok(false),
@@ -288,10 +315,12 @@ impl Tenure {
                     }
                 }
             }
+            () = count.follow(&guard) => {}
         }
         let is_unasked = !monitor.is_stopping();
         monitor.hold.retract();
-        if monitor.hold.work() == Work::Failed && guard.leave_to_monitors() {
+        if matches!(monitor.hold.work(), Work::Dropped | Work::Failed) && guard.leave_to_monitors()
+        {
             return Ok(is_unasked);
         }
         let is_held_back = guard.is_followed_by_delay();

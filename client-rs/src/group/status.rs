@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_protocol::group::accepted_of;
 use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::limits::PERMITS_MAX;
 
@@ -24,6 +25,8 @@ pub struct GroupStatus {
     pub unowned: Vec<u32>,
     /// The number of workers that wait because each partition has a worker already.
     pub standbys: u32,
+    /// A higher number of partitions that some members state. It applies once all workers do.
+    pub growing_to: Option<u32>,
 }
 
 /// A worker and its partitions.
@@ -52,6 +55,8 @@ impl Client {
             let Some(role) = keys.role(info.key.as_bytes()) else { continue };
             if role == Role::Size {
                 (status.partitions, status.standbys) = (info.limit, info.waiters_total);
+                let accepted = info.holders.iter().filter_map(|holder| accepted_of(&holder.value));
+                status.growing_to = accepted.max().filter(|accepted| *accepted > info.limit);
                 continue;
             }
             for holder in info.holders {

@@ -42,12 +42,16 @@ pub(super) struct View {
     /// The newest worker that each member has seen, both by the tokens of their keys.
     pub(super) seen: BTreeMap<Token, Token>,
     pub(super) lines: Vec<Line>,
+    /// Those of the partitions that this worker has stated, but the group does not have yet.
+    later_lines: Vec<Line>,
+    /// The capacity of `size`; 0 if the watch has not shown it.
+    pub(super) limit: u32,
     /// The number of workers that hold a permit.
-    permits: usize,
+    pub(super) permits: usize,
     /// The number of workers that wait for a permit.
     pub(super) standbys: usize,
-    /// The holds of partitions whose workers have stated another count.
-    foreign: BTreeSet<Token>,
+    /// The count in the value of each hold of a partition.
+    counts: BTreeMap<Token, usize>,
     /// The partitions in a lock-delay, also beyond the count, by the tokens of the lost holds.
     pub(super) delays: BTreeSet<Token>,
 }
@@ -57,9 +61,28 @@ impl View {
         Self { lines: vec![Line::default(); partitions as usize], ..Self::default() }
     }
 
+    /// Chooses how many of the stated partitions the group has.
+    pub(super) fn set_count(&mut self, count: u32) {
+        self.lines.append(&mut self.later_lines);
+        self.later_lines = self.lines.split_off(count as usize);
+    }
+
+    fn line_mut(&mut self, number: u32) -> Option<&mut Line> {
+        let number = number as usize;
+        match number.checked_sub(self.lines.len()) {
+            Some(later) => self.later_lines.get_mut(later),
+            None => self.lines.get_mut(number),
+        }
+    }
+
+    /// Whether a worker has a permit, and does not count yet.
+    pub(super) const fn has_joining(&self, counted: &[LeaseId]) -> bool {
+        self.permits > counted.len()
+    }
+
     /// Whether a worker with another count holds a partition.
     pub(super) fn has_other_count(&self) -> bool {
-        !self.foreign.is_empty()
+        self.counts.values().any(|count| *count != self.lines.len())
     }
 
     /// Whether a partition is in a lock-delay, and no member holds one that shows this count to be
@@ -85,9 +108,7 @@ impl View {
     }
 
     fn note_count(&mut self, token: Token, value: &[u8]) {
-        if count_of(value).is_some_and(|count| count != self.lines.len()) {
-            self.foreign.insert(token);
-        }
+        self.counts.extend(count_of(value).map(|count| (token, count)));
     }
 
     fn note_worker(&mut self, token: Token, lease: LeaseId, value: &[u8]) {
@@ -109,12 +130,13 @@ impl View {
                     self.note_count(holder.token, &holder.value);
                 }
                 self.delays.extend(info.delays.first().map(|delay| delay.token));
-                let Some(line) = self.lines.get_mut(number as usize) else { return };
+                let Some(line) = self.line_mut(number) else { return };
                 line.holder = holder.map(|holder| holder.lease);
                 line.token = holder.map_or_default(|holder| holder.token);
                 line.waiters = info.waiters.iter().map(|waiter| waiter.lease).collect();
             }
             Some(Role::Size) => {
+                self.limit = info.limit;
                 self.permits = info.holders_total as usize;
                 self.standbys = info.waiters_total as usize;
             }
@@ -139,6 +161,8 @@ impl View {
             (Some(Role::Size), EventKind::Ended { .. }) => {
                 self.permits = self.permits.saturating_sub(1);
             }
+            (Some(Role::Size), EventKind::LimitChanged { limit, .. }) => self.limit = *limit,
+            (Some(Role::Size), EventKind::Vacant { .. }) => self.limit = 0,
             (Some(Role::Size), EventKind::Queued { .. }) => self.standbys += 1,
             (Some(Role::Size), EventKind::WaitEnded { .. }) => {
                 self.standbys = self.standbys.saturating_sub(1);
@@ -146,12 +170,13 @@ impl View {
             (Some(Role::Partition(number)), _) => {
                 match event {
                     EventKind::Granted { token, .. } => self.note_count(*token, value),
-                    EventKind::Ended { token, .. } => _ = self.foreign.remove(token),
+                    EventKind::Ended { token, .. } => _ = self.counts.remove(token),
+                    EventKind::ValueChanged { token, value, .. } => self.note_count(*token, value),
                     EventKind::DelayBegan { token, .. } => _ = self.delays.insert(*token),
                     EventKind::DelayEnded { token, .. } => _ = self.delays.remove(token),
                     _ => {}
                 }
-                let Some(line) = self.lines.get_mut(number as usize) else { return };
+                let Some(line) = self.line_mut(number) else { return };
                 match event {
                     EventKind::Queued { lease, .. } => line.waiters.push(*lease),
                     EventKind::WaitEnded { lease, .. } => line.waiters.retain(|it| it != lease),

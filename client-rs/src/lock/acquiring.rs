@@ -24,6 +24,8 @@ use crate::session::SessionInner;
 /// A request for a lock that is under way: a future of the guard. Dropping it cancels the request;
 /// if the lock was granted meanwhile, it is given back. The entry in the queue is gone within one
 /// round trip, or else with the session.
+///
+/// A switch-over wakes this future, and chooses it only if it or its [`Standby`] is then polled.
 #[derive(Debug)]
 #[must_use = "dropping it cancels the request"]
 pub struct Acquiring(State);
@@ -46,6 +48,8 @@ struct Sent {
     key: Key,
     own_lease: bool,
     answer: Answer<Held>,
+    /// Whether the program polls this request, so that a poll shows that it runs.
+    is_polled_by_program: bool,
 }
 
 impl Acquiring {
@@ -89,6 +93,14 @@ impl Acquiring {
         if let State::Ended(Err(error)) = &self.0 { Some(error) } else { None }
     }
 
+    /// Leaves the answer to a switch-over to `Standby::answer_roll_call`. For the C library, whose own thread polls.
+    #[doc(hidden)]
+    pub const fn leave_roll_calls(&mut self) {
+        if let State::Sent(sent) = &mut self.0 {
+            sent.is_polled_by_program = false;
+        }
+    }
+
     /// Identifies the request, from when it is sent until it is answered.
     pub(crate) fn sent(&self) -> Option<(Arc<ClientInner>, OpId)> {
         match &self.0 {
@@ -119,7 +131,19 @@ impl Sent {
             return Err(answer.try_recv().ok().and_then(Result::err).unwrap_or_else(runtime_ended));
         }
         let interest = Interest::new(&session.client, op);
-        Ok(Self { interest, session, key, own_lease, answer })
+        Ok(Self { interest, session, key, own_lease, answer, is_polled_by_program: true })
+    }
+
+    /// Returns whether a `resync` was only the wake-up for a roll call.
+    fn takes_roll_call(&mut self) -> bool {
+        let Interest { ref client, op, .. } = self.interest;
+        let next = client.engine.enter(|inner, now| {
+            if self.is_polled_by_program {
+                inner.core.answer_roll_call(now, op);
+            }
+            inner.after_roll_call(op)
+        });
+        next.map(|next| self.answer = next).is_some()
     }
 
     fn answered(self, granted: Result<Held, Failure>) -> State {
@@ -147,6 +171,10 @@ impl Future for Acquiring {
                 State::New(_) => self.send(),
                 State::Sent(sent) => {
                     let answer = ready!(Pin::new(&mut sent.answer).poll(context));
+                    let is_resync = matches!(&answer, Ok(Err(it)) if it.code == ErrorCode::RESYNC);
+                    if is_resync && sent.takes_roll_call() {
+                        continue;
+                    }
                     let State::Sent(sent) = self.take() else { unreachable!("it was just polled") };
                     self.0 = sent.answered(answer.unwrap_or_else(|_| Err(runtime_ended())));
                 }

@@ -8,7 +8,8 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Number, Token};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{
-    AbandonRequest, CAUSE_RAN_OUT, HoldsRequest, Request, ShortenRequest,
+    AbandonLaterRequest, AbandonRequest, CAUSE_INTERRUPTED, CAUSE_RAN_OUT, HoldsRequest, Request,
+    ShortenRequest,
 };
 use leasehold_protocol::shard::check_value;
 
@@ -121,12 +122,24 @@ impl Detached {
         client.outcome(shard, Request::Abandon(request)).await.map(drop).map_err(explain)
     }
 
+    /// Ends a hold whose work has failed, after a delay that is at most its TTL. The lock-delay follows.
+    pub async fn abandon_after(&self, client: &Client, delay: Duration) -> Result<(), Error> {
+        let &Passed { ref key, lease, secret, .. } = self.passed(client)?;
+        let (shard, cause) = (client.shard_of(key), CAUSE_INTERRUPTED.into());
+        let abandon = AbandonRequest { shard, lease, secret, cause, timeout_ms: 0 };
+        let request = match whole_ms(delay) {
+            0 => Request::Abandon(abandon),
+            remaining_ms => Request::AbandonLater(AbandonLaterRequest { abandon, remaining_ms }),
+        };
+        client.outcome(shard, request).await.map(drop).map_err(explain)
+    }
+
     /// Releases the hold after a delay, or when its TTL is over if that is sooner. The cluster does
     /// that, so this returns at once. Do not renew the hold afterwards.
     pub async fn release_after(&self, client: &Client, delay: Duration) -> Result<(), Error> {
         let &Passed { ref key, lease, secret, .. } = self.passed(client)?;
         let (shard, timeout_ms) = (client.shard_of(key), 0);
-        let remaining_ms = delay.as_micros().div_ceil(1000).min(u32::MAX.into()) as u32;
+        let remaining_ms = whole_ms(delay);
         let request =
             ShortenRequest { shard, lease, secret, remaining_ms, close: true, timeout_ms };
         client.outcome(shard, Request::Shorten(request)).await.map(drop).map_err(explain)
@@ -199,6 +212,10 @@ fn lost() -> Error {
 }
 
 /// Gives all ends of a hold the same error.
+fn whole_ms(delay: Duration) -> u32 {
+    u32::try_from(delay.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
+}
+
 fn explain(error: Error) -> Error {
     if error.kind() == crate::ErrorKind::Lost { lost() } else { error }
 }

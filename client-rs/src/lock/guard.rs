@@ -206,7 +206,7 @@ impl Guard {
 
     /// Whether its work has not succeeded, and it has a lock-delay.
     pub(crate) fn is_followed_by_delay(&self) -> bool {
-        matches!(self.monitor.work(), Work::Failed | Work::Interrupted)
+        matches!(self.monitor.work(), Work::Dropped | Work::Failed | Work::Interrupted)
             && self.client.engine.enter(|inner, _| inner.core.has_lock_delay(self.op))
     }
 

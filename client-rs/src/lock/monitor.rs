@@ -78,6 +78,12 @@ impl HoldMonitor {
         self.cell.note_work(work);
     }
 
+    /// Makes the coming release that of failed work. For the C library and the command line.
+    #[doc(hidden)]
+    pub fn note_failure(&self) {
+        self.note_work(Work::Failed);
+    }
+
     pub(crate) fn work(&self) -> Work {
         self.cell.work()
     }

@@ -161,6 +161,12 @@ impl AcquiringAll {
         self.acquiring.queue_positions(every)
     }
 
+    /// See `Acquiring::leave_roll_calls`.
+    #[doc(hidden)]
+    pub const fn leave_roll_calls(&mut self) {
+        self.acquiring.leave_roll_calls();
+    }
+
     /// See `Acquiring::refusal`.
     #[doc(hidden)]
     pub const fn refusal(&self) -> Option<&Error> {

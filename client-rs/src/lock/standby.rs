@@ -57,26 +57,64 @@ pub struct Standby {
     steps: Steps<Follower, StandbyChange>,
 }
 
-/// `None` if the request is over.
 #[derive(Clone, Debug)]
-struct Request(Option<(Arc<ClientInner>, OpId)>);
+struct Request {
+    /// `None` if the request is over.
+    sent: Option<(Arc<ClientInner>, OpId)>,
+    /// Whether a look at its place shows that the program runs.
+    answers_roll_calls: bool,
+}
 
 impl Request {
     fn place(&self) -> Option<(&Arc<ClientInner>, Place)> {
-        let (client, op) = self.0.as_ref()?;
-        Some((client, client.engine.enter(|inner, now| inner.core.place(now, *op))?))
+        let (client, op) = self.sent.as_ref()?;
+        let place = client.engine.enter(|inner, now| {
+            if self.answers_roll_calls {
+                inner.core.answer_roll_call(now, *op);
+            }
+            inner.core.place(now, *op)
+        });
+        Some((client, place?))
     }
 }
 
 impl Standby {
-    pub(super) fn new(request: Option<(Arc<ClientInner>, OpId)>) -> Self {
-        let follower = Follower { request: Request(request), entry: None, reported: None };
+    pub(super) fn new(sent: Option<(Arc<ClientInner>, OpId)>) -> Self {
+        Self::of(Request { sent, answers_roll_calls: true })
+    }
+
+    /// See `Acquiring::leave_roll_calls`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leave_roll_calls(self) -> Self {
+        Self::of(Request { answers_roll_calls: false, ..self.request })
+    }
+
+    fn of(request: Request) -> Self {
+        let follower = Follower { request, entry: None, reported: None };
         Self { request: follower.request.clone(), steps: Steps::new(follower, next_change) }
     }
 
     /// Returns whether the request is in the queue and not at risk, for example for a health check.
     pub fn is_ready(&self) -> bool {
         self.request.place().is_some_and(|(_, it)| it.entry.is_some() && it.risk.is_none())
+    }
+
+    /// Whether a switch-over waits for `answer_roll_call`. See `Acquiring::leave_roll_calls`.
+    #[doc(hidden)]
+    pub fn has_roll_call(&self) -> bool {
+        let request = self.request.sent.as_ref();
+        request.is_some_and(|(client, op)| {
+            client.engine.enter(|inner, _| inner.core.has_roll_call(*op))
+        })
+    }
+
+    /// Tells a switch-over that the program runs.
+    #[doc(hidden)]
+    pub fn answer_roll_call(&self) {
+        if let Some((client, op)) = &self.request.sent {
+            client.engine.enter(|inner, now| inner.core.answer_roll_call(now, *op));
+        }
     }
 
     /// Asks the present holder to release the lock to this request: see

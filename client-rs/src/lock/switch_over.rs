@@ -102,6 +102,7 @@ impl Client {
         within: Duration,
     ) -> Result<(), Error> {
         let (who, why) = (self.label(), check_reason(reason.as_bytes())?.into());
+        self.inner.engine.enter(|inner, now| inner.core.vouch_for(now, successor, &key));
         let within_ms = u32::try_from(millis(within)).unwrap_or(u32::MAX);
         let command =
             Command::SwitchOver { key: key.clone(), token, who, why, within_ms, successor };

@@ -26,7 +26,10 @@ async fn a_join_moves_one_partition_after_its_work_has_ended() {
     let mut first = client.group("g", 2).join().await.expect("joined");
     let mut owned = vec![next(&mut first).await, next(&mut first).await];
     let error = client.group("g", 3).join().await.expect_err("another size");
-    assert_eq!(error.message(), "the group g has 2 partitions, but this worker states 3");
+    assert_eq!(
+        error.message(),
+        "the group g has 2 partitions, but this worker states 3; only workers with independent partitions can add some"
+    );
 
     let mut second = client.group("g", 2).join().await.expect("joined");
     eventually("one must stop", async || owned.iter().any(Partition::is_stopping)).await;
@@ -214,7 +217,10 @@ async fn a_patient_worker_reports_a_refusal_as_its_last_item() {
     let _first = client.group("g", 2).join().await.expect("joined");
     let mut worker = client.group("g", 3).patient().join().await.expect("it asks nobody");
     let error = worker.next().await.expect("an item").expect_err("another size");
-    assert_eq!(error.message(), "the group g has 2 partitions, but this worker states 3");
+    assert_eq!(
+        error.message(),
+        "the group g has 2 partitions, but this worker states 3; only workers with independent partitions can add some"
+    );
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Revision, Token};
+use leasehold_protocol::work::Unfinished;
 
 /// What commands have changed. `apply` only appends to it.
 #[derive(Debug, Default)]
@@ -49,6 +50,8 @@ pub struct EndedHold {
     pub lasted_ms: u64,
     /// Whether an operator had forced its end.
     pub forced: bool,
+    /// What its release has said about its work.
+    pub unfinished: Option<Unfinished>,
 }
 
 /// One event. Cheap to clone.

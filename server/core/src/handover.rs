@@ -319,6 +319,7 @@ impl State {
             since_ms: hold.since_ms,
             lasted_ms: step.wall_ms.saturating_sub(hold.since_ms),
             forced: hold.forced.is_some(),
+            unfinished: step.unfinished,
         });
         self.claims -= 1 + hold.again.len();
         self.holds -= 1;

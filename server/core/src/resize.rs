@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 use leasehold_protocol::command::{Level, Limit};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
+use leasehold_protocol::group::accepted_of;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Revision, Token};
-use leasehold_protocol::limits::RESIZED_MAX;
+use leasehold_protocol::limits::{PERMITS_MAX, RESIZED_MAX};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::shard::{check_key, check_label, check_limit, check_restored_limit};
 
@@ -155,6 +156,26 @@ impl State {
             self.hand_over_all(step, keys);
         }
         Outcome::Changed { token: Token(0), revision: Revision(self.revision) }
+    }
+
+    /// Raises a group's number of partitions to the highest that all its workers accept, also those that stand by.
+    /// Deciding here leaves no moment in which a worker with the old number could slip in.
+    pub(crate) fn grow_group(&mut self, step: &mut Step<'_>, key: &Key) {
+        if self.level < Level::V3 || !key.ends_with(GROUP_SIZE) {
+            return;
+        }
+        let Some(entry) = self.keys.get(key) else { return };
+        let holds = entry.holds.iter().map(|(_, hold)| &hold.value);
+        let mut values = holds.chain(entry.queue.iter().map(|(_, waiter)| &waiter.value));
+        let agreed = values.try_fold(PERMITS_MAX, |least, value| {
+            Some(
+                least
+                    .min(accepted_of(value.as_slice()).filter(|accepted| *accepted > entry.limit)?),
+            )
+        });
+        if let Some(agreed) = agreed.filter(|agreed| *agreed > entry.limit) {
+            self.set_limit(step, key, agreed, b"its workers");
+        }
     }
 
     /// Refuses the waits that need more permits than the new limit. Those that exceed the limit of

@@ -13,6 +13,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Revision, Token};
 use leasehold_protocol::limits::ACKS_MAX;
 use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::work::Unfinished;
 
 use crate::acquire::Request;
 use crate::batch::native;
@@ -80,6 +81,9 @@ impl State {
             return Err(self.refusal(ErrorCode::LEASE_DEAD, Token(0)));
         };
         step.actor = Some((id, lease.label.clone()));
+        if kind == Kind::Release {
+            step.unfinished = caller.acks.last().map(native).and_then(Unfinished::of);
+        }
         let acknowledged = acknowledge(lease, caller, &mut self.sum);
         let remembered = lease.memory.get(number).copied();
         let allowed = check_number(lease, number, kind);

@@ -23,6 +23,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::work::Unfinished;
 
 use crate::acquire::Request;
 use crate::batch::{access, native};
@@ -104,6 +105,8 @@ pub(crate) struct Step<'a> {
     /// A lease with its label, which then needs no look-up: the caller, or a lease that this command
     /// has removed.
     pub(crate) actor: Option<(LeaseId, Blob)>,
+    /// What a release says about its work.
+    pub(crate) unfinished: Option<Unfinished>,
     pub(crate) changes: &'a mut Changes,
 }
 
@@ -175,8 +178,14 @@ impl State {
         changes: &mut Changes,
     ) -> Outcome {
         use ArchivedCommand as C;
-        let step =
-            &mut Step { wall_ms, grants_left: grants_max, raised: false, actor: None, changes };
+        let step = &mut Step {
+            wall_ms,
+            grants_left: grants_max,
+            raised: false,
+            actor: None,
+            unfinished: None,
+            changes,
+        };
         match command {
             C::Begin { token_base } => self.begin(step, native(token_base)),
             C::BeginRestored { token_base, lease_base, revision_base, quarantine_ms } => {

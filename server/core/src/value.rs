@@ -42,6 +42,7 @@ impl State {
         self.edit_hold(&key, lease, |hold| hold.value = Blob::new(value));
         let (name, value) = (key.to_vec(), value.to_vec());
         self.emit(step, EventKind::ValueChanged { key: name, lease, token, value });
+        self.grow_group(step, &key);
         self.remember(step, ticket, Outcome::Changed { token, revision })
     }
 

@@ -297,6 +297,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         snapshot_entries: params.snapshot_entries,
         log_keep: 2 * params.snapshot_entries,
         audit_prefixes: Prefixes::default(),
+        record_prefixes: Prefixes::default(),
         limits: limits(params),
         enforcer: Enforcer::new(access.clone()),
         access,

@@ -21,6 +21,8 @@ pub struct GroupRow {
     pub partitions: u32,
     /// Those that nobody holds.
     pub idle: u32,
+    /// Those whose work keeps failing.
+    pub failing: u32,
 }
 
 /// The keys and groups of one prefix in one shard, with their names.
@@ -130,6 +132,11 @@ pub(super) const KEY_FAMILIES: &[KeyFamily] = &[
         name: "leasehold_group_idle_partitions",
         help: "Partitions of an audited group that have no owner.",
         value: Value::OfGroup(|row| row.idle),
+    },
+    KeyFamily {
+        name: "leasehold_group_failing_partitions",
+        help: "Partitions of an audited group whose work has kept failing for over a minute.",
+        value: Value::OfGroup(|row| row.failing),
     },
     KeyFamily {
         name: "leasehold_audited_keys",

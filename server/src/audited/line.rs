@@ -7,9 +7,12 @@ use leasehold_core::{EndedHold, State};
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::reply::Holder;
+use leasehold_protocol::work::Unfinished;
 use serde::Serialize;
 
 use crate::watch::Ending;
+
+const ABANDONED: &str = "abandoned";
 
 /// The fields that depend on the kind of event. Their names are those of `leasehold watch --json`.
 #[derive(Debug, Default, Serialize)]
@@ -81,6 +84,7 @@ impl Line {
 
     pub(super) fn of_end(hold: &EndedHold, ending: Option<&Ending>) -> Self {
         let (reason, order) = match &hold.reason {
+            EndReason::Released if hold.unfinished == Some(Unfinished::Failed) => (ABANDONED, None),
             EndReason::Released => ("released", None),
             EndReason::LeaseExpired => ("lease_expired", None),
             EndReason::SessionClosed => ("session_closed", None),
@@ -94,15 +98,23 @@ impl Line {
             }
             (Ending::Silence, EndReason::LeaseExpired) => Some("silence".to_owned()),
             (Ending::Abandoned(after), EndReason::LeaseExpired) => {
-                Some(format!("abandoned after {after}"))
+                Some(format!("{ABANDONED} after {after}"))
             }
             _ => None,
         });
+        let is_dropped = reason == "released" && hold.unfinished == Some(Unfinished::Dropped);
+        let cause = cause.or_else(|| is_dropped.then(|| "dropped".to_owned()));
         let line = Self::new("ended", hold.token).with_hold(hold.mode, hold.since_ms);
         Self { reason: Some(reason), cause, order, ..line }
     }
 
-    /// Describes a hold that exists at the end of a gap.
+    /// Whether it ends a hold whose work has failed or crashed.
+    pub(super) fn is_failure(&self) -> bool {
+        self.reason == Some(ABANDONED)
+            || self.cause.as_ref().is_some_and(|it| it.starts_with(ABANDONED))
+    }
+
+    /// Describes a hold for a census.
     pub(super) fn of_holder(holder: &Holder) -> Self {
         Self::new("held", holder.token).with_hold(holder.mode, holder.since_ms)
     }

@@ -1,28 +1,51 @@
-//! Writes the lines of a shard's audited keys, and never waits for their reader.
+//! Writes the lines of a shard's recorded keys, and never waits for their reader. `leasehold_record` reads them.
 //!
-//! Invariant: every revision is either covered by a `gap` line, or has all its lines. A gap is followed by
-//! the holds that exist at its end, so the record is of use again at once.
+//! Invariant: a line's `previous` is the point before it, whether or not that one's line was written. So a
+//! reader sees every hole. The `gap` lines only tell an operator why there is one.
 
-use leasehold_core::Change;
+use std::time::Duration;
+
+use leasehold_core::{Change, State};
 use leasehold_input::show::printable;
 use leasehold_log::{Log, Progress};
-use leasehold_protocol::ids::{NodeId, Revision, ShardId};
-use leasehold_protocol::limits::{AUDIT_HELD_MAX, AUDIT_QUEUE_LEN_MAX};
-use leasehold_protocol::reply::KeyInfo;
+use leasehold_protocol::ids::{ClusterId, NodeId, Revision, ShardId};
+use leasehold_protocol::limits::AUDIT_QUEUE_LEN_MAX;
+use leasehold_record::{CENSUS_EVERY, MARK_EVERY, Point};
 use serde::Serialize;
 
+use super::census::{Census, Page};
 use super::line::{Line, time};
+use crate::prefixes::Prefixes;
+
+/// Whose record it is.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// This node.
+    pub node: NodeId,
+    /// The shard.
+    pub shard: ShardId,
+    /// The number of the cluster's shards.
+    pub shards: u32,
+}
 
 /// What all lines have. It is that of the other lines of the audit trail, and a place in the log.
 #[derive(Serialize)]
-struct Frame<T> {
+struct Frame<'a, T> {
     timestamp: String,
     level: &'static str,
     event: &'static str,
     #[serde(flatten)]
     body: T,
+    cluster: &'a str,
     shard: u32,
     revision: u64,
+    scope: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    point: Option<Point>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous: Option<Point>,
     target: &'static str,
 }
 
@@ -32,6 +55,14 @@ struct OfHold<'a> {
     holder: &'a str,
     #[serde(flatten)]
     line: &'a Line,
+}
+
+#[derive(Serialize)]
+struct OfPage<'a> {
+    #[serde(flatten)]
+    page: &'a Page,
+    holds: usize,
+    shards: u32,
 }
 
 /// Revisions whose lines this node does not write. It ends with the revision of its own line.
@@ -54,11 +85,16 @@ enum Cause {
 
 /// See the module.
 pub(super) struct Record {
-    node: NodeId,
-    shard: ShardId,
+    source: Source,
+    cluster: String,
+    /// A checksum of the prefixes.
+    scope: String,
     log: &'static Log,
     /// The last revision that was applied.
     head: Revision,
+    /// `None` until the first entry after the start or a snapshot.
+    last: Option<Point>,
+    census: Census,
     /// All lines up to this revision have reached the output.
     confirmed: Revision,
     /// The log's failures that a gap covers.
@@ -67,17 +103,66 @@ pub(super) struct Record {
     gap: Option<Gap>,
 }
 
+/// Returns whether two times in Unix milliseconds are in different periods of this length.
+pub(super) const fn crosses(period: Duration, one_ms: u64, other_ms: u64) -> bool {
+    let period_ms = period.as_millis() as u64;
+    one_ms / period_ms != other_ms / period_ms
+}
+
 impl Record {
-    pub(super) const fn new(node: NodeId, shard: ShardId, log: &'static Log) -> Self {
-        Self { node, shard, log, head: Revision(0), confirmed: Revision(0), failures: 0, gap: None }
+    pub(super) fn new(prefixes: Prefixes, source: Source, log: &'static Log) -> Self {
+        Self {
+            source,
+            cluster: source.cluster.to_string(),
+            scope: format!("{:08x}", crc32c::crc32c(prefixes.all().join(",").as_bytes())),
+            log,
+            head: Revision(0),
+            last: None,
+            census: Census::new(prefixes),
+            confirmed: Revision(0),
+            failures: 0,
+            gap: None,
+        }
+    }
+
+    /// Returns whether an entry of this time would get a mark.
+    pub(super) fn is_mark_due(&self, entry_ms: u64) -> bool {
+        self.last.is_none_or(|last| crosses(MARK_EVERY, last.at_ms, entry_ms))
+    }
+
+    /// Marks the state before an entry.
+    pub(super) fn mark(&mut self, entry_ms: u64, now_ms: u64) {
+        if self.last.is_none_or(|last| crosses(CENSUS_EVERY, last.at_ms, entry_ms)) {
+            self.census.begin();
+        }
+        let point = Point { at_ms: entry_ms, revision: self.head.0, index: None };
+        // A quiet node applies days of marks again when it starts.
+        if Duration::from_millis(now_ms.saturating_sub(entry_ms)) < CENSUS_EVERY {
+            self.write_point("mark", point, self.head, ());
+        }
+        self.last = Some(point);
     }
 
     pub(super) fn write(&mut self, change: &Change, key: &str, entry_ms: u64, line: &Line) {
         let holder = &String::from_utf8_lossy(change.label.as_deref().unwrap_or_default());
-        if self.gap.is_none()
-            && !self.offer(line.event, entry_ms, change.revision, OfHold { key, holder, line })
-        {
-            self.begin_gap(Cause::SlowReader, Revision(change.revision.0 - 1));
+        let revision = change.revision.0;
+        let earlier =
+            self.last.filter(|last| last.revision == revision).and_then(|last| last.index);
+        let point =
+            Point { at_ms: entry_ms, revision, index: Some(earlier.map_or(0, |it| it + 1)) };
+        self.write_point(line.event, point, Revision(revision - 1), OfHold { key, holder, line });
+        self.last = Some(point);
+    }
+
+    fn write_point(
+        &mut self,
+        event: &'static str,
+        point: Point,
+        after: Revision,
+        body: impl Serialize,
+    ) {
+        if self.gap.is_none() && !self.offer(event, point.at_ms, Some(point), body) {
+            self.begin_gap(Cause::SlowReader, after);
         }
     }
 
@@ -89,15 +174,34 @@ impl Record {
     pub(super) fn skipped(&mut self) {
         let cause = if self.head == Revision(0) { Cause::Start } else { Cause::Snapshot };
         self.begin_gap(cause, self.head);
+        self.last = None;
     }
 
-    /// Ends a gap at `head`, where `keys` are in use.
-    pub(super) fn resume(
-        &mut self,
-        head: Revision,
-        now_ms: u64,
-        keys: impl Iterator<Item = KeyInfo>,
-    ) {
+    /// Ends a gap if the output works again, and goes on with the census.
+    pub(super) fn resume(&mut self, state: &State, now_ms: u64) {
+        self.end_gap(state.revision(), now_ms);
+        if self.gap.is_some() || self.last.is_none() {
+            return;
+        }
+        for page in self.census.next_pages(state) {
+            let body = OfPage { page: &page, holds: page.holds.len(), shards: self.source.shards };
+            let is_written = self.offer("census", now_ms, None, body)
+                && page.holds.iter().all(|(key, holder)| {
+                    let line = &Line::of_holder(holder);
+                    self.offer(
+                        line.event,
+                        now_ms,
+                        None,
+                        OfHold { key, holder: &holder.label, line },
+                    )
+                });
+            if !is_written {
+                return self.begin_gap(Cause::SlowReader, self.head);
+            }
+        }
+    }
+
+    pub(super) fn end_gap(&mut self, head: Revision, now_ms: u64) {
         self.head = head;
         let Progress { is_busy, failures } = self.log.progress();
         if std::mem::replace(&mut self.failures, failures) != failures {
@@ -109,37 +213,43 @@ impl Record {
         }
         let Some(gap) = self.gap else {
             if !is_busy {
-                self.confirmed = head;
+                self.confirmed = self.head;
             }
             return;
         };
-        // Otherwise gaps and their holds would take what little room the reader makes.
+        // Otherwise gaps and their censuses would take what little room the reader makes.
         let must_wait = is_busy && matches!(gap.cause, Cause::SlowReader | Cause::FailedWrite);
-        if must_wait || !self.offer("gap", now_ms, head, gap) {
-            return;
-        }
-        self.gap = None;
-        let holds = keys.flat_map(|KeyInfo { key, holders, .. }| {
-            holders.into_iter().map(move |holder| (key.clone(), holder))
-        });
-        for (key, holder) in holds.take(AUDIT_HELD_MAX) {
-            let line = &Line::of_holder(&holder);
-            let body = OfHold { key: &key, holder: &holder.label, line };
-            if !self.offer(line.event, now_ms, head, body) {
-                return self.begin_gap(Cause::SlowReader, head);
-            }
+        if !must_wait && self.offer("gap", now_ms, None, gap) {
+            self.gap = None;
+            self.census.begin();
         }
     }
 
     fn begin_gap(&mut self, cause: Cause, after: Revision) {
-        self.gap.get_or_insert(Gap { node: self.node.0, cause, after: after.0 });
+        self.gap.get_or_insert(Gap { node: self.source.node.0, cause, after: after.0 });
     }
 
     /// Returns whether the log has taken the line.
-    fn offer(&self, event: &'static str, at_ms: u64, at: Revision, body: impl Serialize) -> bool {
-        let (timestamp, shard, revision) = (time(at_ms), self.shard.0, at.0);
-        let frame =
-            Frame { timestamp, level: "INFO", event, body, shard, revision, target: "audit" };
+    fn offer(
+        &self,
+        event: &'static str,
+        at_ms: u64,
+        point: Option<Point>,
+        body: impl Serialize,
+    ) -> bool {
+        let frame = Frame {
+            timestamp: time(at_ms),
+            level: "INFO",
+            event,
+            body,
+            cluster: &self.cluster,
+            shard: self.source.shard.0,
+            revision: point.map_or(self.head.0, |point| point.revision),
+            scope: &self.scope,
+            point,
+            previous: self.last,
+            target: "audit",
+        };
         let json = serde_json::to_string(&frame).expect("its keys are texts");
         self.log.offer(format!("{}\n", printable(&json)), AUDIT_QUEUE_LEN_MAX)
     }

@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use leasehold_core::KeyCounts;
 use leasehold_protocol::group::{self, Role};
+use leasehold_protocol::ids::Token;
 use leasehold_protocol::limits::{AUDIT_ROWS_MAX, PERMITS_MAX};
 
+use super::failures::Failures;
 use crate::admin::{GroupRow, KeyRow, PrefixRows};
 use crate::prefixes::Prefixes;
 
@@ -32,6 +34,7 @@ struct Group {
     /// The number that its workers stated last.
     partitions: u32,
     owned: BTreeSet<u32>,
+    failures: Failures,
 }
 
 impl Table {
@@ -56,17 +59,44 @@ impl Table {
         }
     }
 
+    /// Notes the value of a hold, after `update`. That of a hold that has ended is empty.
+    pub(super) fn note_value(&mut self, place: usize, key: &str, token: Token, value: &[u8]) {
+        if let Some((group, Role::Worker)) = self.group_of(place, key) {
+            group.failures.set_named(token, group::failing_of(value));
+        }
+    }
+
+    /// Notes that the work under a key has failed, after `update`.
+    pub(super) fn note_failure(&mut self, place: usize, key: &str, at_ms: u64) {
+        if let Some((group, Role::Partition(number @ ..PERMITS_MAX))) = self.group_of(place, key) {
+            group.failures.note(number, at_ms);
+        }
+    }
+
+    fn group_of(&mut self, place: usize, key: &str) -> Option<(&mut Group, Role)> {
+        let (name, role) = group::split(key)?;
+        Some((self.parts[place].groups.get_mut(name)?, role))
+    }
+
+    /// Notes that time has passed, by which partitions begin and cease to count as failing.
+    pub(super) fn age(&mut self) {
+        self.rows = None;
+    }
+
     /// Shows every key as unused.
     pub(super) fn vacate(&mut self) {
         self.rows = None;
         for part in &mut self.parts {
             part.keys.values_mut().for_each(|row| (row.holders, row.waiters) = (0, 0));
-            part.groups.values_mut().for_each(|group| group.owned.clear());
+            part.groups.values_mut().for_each(|group| {
+                *group = Group { partitions: group.partitions, ..Group::default() }
+            });
         }
     }
 
-    pub(super) fn rows(&mut self) -> Arc<[PrefixRows]> {
-        Arc::clone(self.rows.get_or_insert_with(|| self.parts.iter().map(Part::rows).collect()))
+    pub(super) fn rows(&mut self, now_ms: u64) -> Arc<[PrefixRows]> {
+        let rows = || self.parts.iter_mut().map(|part| part.rows(now_ms)).collect();
+        Arc::clone(self.rows.get_or_insert_with(rows))
     }
 }
 
@@ -82,11 +112,15 @@ fn row<'a, T: Default>(
 }
 
 impl Part {
-    fn rows(&self) -> PrefixRows {
+    fn rows(&mut self, now_ms: u64) -> PrefixRows {
         PrefixRows {
             prefix: self.prefix.clone(),
             keys: self.keys.iter().map(|(key, row)| (Arc::clone(key), *row)).collect(),
-            groups: self.groups.iter().map(|(name, it)| (Arc::clone(name), it.row())).collect(),
+            groups: self
+                .groups
+                .iter_mut()
+                .map(|(name, it)| (Arc::clone(name), it.row(now_ms)))
+                .collect(),
         }
     }
 }
@@ -103,8 +137,12 @@ impl Group {
         }
     }
 
-    fn row(&self) -> GroupRow {
+    fn row(&mut self, now_ms: u64) -> GroupRow {
         let owned = self.owned.range(..self.partitions).count() as u32;
-        GroupRow { partitions: self.partitions, idle: self.partitions - owned }
+        GroupRow {
+            partitions: self.partitions,
+            idle: self.partitions - owned,
+            failing: self.failures.count(now_ms),
+        }
     }
 }

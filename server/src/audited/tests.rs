@@ -3,7 +3,7 @@ use std::io::{BufRead as _, BufReader, Lines, PipeReader};
 use std::time::Duration;
 
 use leasehold_core::{Change, KeyCounts};
-use leasehold_protocol::ids::{Mode, Revision, Token};
+use leasehold_protocol::ids::{ClusterId, Mode, NodeId, Revision, ShardId, Token};
 use leasehold_protocol::limits::{AUDIT_QUEUE_LEN_MAX, AUDIT_ROWS_MAX};
 use serde_json::Value;
 
@@ -13,8 +13,14 @@ use crate::admin::GroupRow;
 fn audited(prefixes: &str) -> (Audited, &'static Log, Lines<BufReader<PipeReader>>) {
     let (reader, writer) = std::io::pipe().unwrap();
     let log = Box::leak(Box::new(Log::new(writer)));
-    let audited = Audited::new(Prefixes::parse(prefixes).unwrap(), NodeId(1), ShardId(0), log);
-    (audited, log, BufReader::new(reader).lines())
+    (writing_to(log, prefixes), log, BufReader::new(reader).lines())
+}
+
+fn writing_to(log: &'static Log, prefixes: &str) -> Audited {
+    let source =
+        Source { cluster: ClusterId([1; 16]), node: NodeId(1), shard: ShardId(0), shards: 1 };
+    let prefixes = Prefixes::parse(prefixes).unwrap();
+    Audited::new(prefixes.clone(), prefixes, source, log)
 }
 
 fn grant(audited: &mut Audited, key: &str, number: u64) {
@@ -46,7 +52,7 @@ fn a_gap_begins_where_the_lines_for_a_slow_reader_end() {
     });
     log.wait(Duration::MAX);
     grant(&mut audited, "a/k", count + 1);
-    audited.record.resume(Revision(count + 1), 0, iter::empty());
+    audited.record.end_gap(Revision(count + 1), 0);
     let (written, gap) = reader.join().unwrap();
     assert!((AUDIT_QUEUE_LEN_MAX as u64..count).contains(&written), "{written}");
     assert_eq!((&gap["cause"], &gap["after"]), (&"slow_reader".into(), &written.into()));
@@ -61,11 +67,11 @@ fn lines_that_the_output_refuses_are_a_gap() {
     let open = || BufReader::new(File::options().read(true).write(true).open(&path).unwrap());
     let reader = open();
     let log = &*Box::leak(Box::new(Log::new(File::options().write(true).open(&path).unwrap())));
-    let mut audited = Audited::new(Prefixes::parse("a/").unwrap(), NodeId(1), ShardId(0), log);
+    let mut audited = writing_to(log, "a/");
     let mut step = |number| {
         grant(&mut audited, "a/k", number);
         log.wait(Duration::MAX);
-        audited.record.resume(Revision(number), 0, iter::empty());
+        audited.record.end_gap(Revision(number), 0);
         log.wait(Duration::MAX);
     };
     step(1);
@@ -100,15 +106,40 @@ fn a_group_has_one_row_that_outlasts_its_workers() {
     let mut table = Table::new(&Prefixes::parse("g,h/{group}/1").unwrap());
     let mut update = |place, key: &str, holders, limit| {
         table.update(place, key, KeyCounts { holders, waiters: 0, limit }, false);
-        table.rows()
+        table.rows(0)
     };
     update(0, "g/{group}/size", 1, 3);
     update(0, "g/{group}/worker-00000000000000ff", 1, 0);
     update(0, "g/{group}/7", 1, 0);
     let rows = update(0, "g/{group}/2", 1, 0);
-    assert_eq!((rows[0].keys.len(), rows[0].groups[0].1), (0, GroupRow { partitions: 3, idle: 2 }));
+    assert_eq!(
+        (rows[0].keys.len(), rows[0].groups[0].1),
+        (0, GroupRow { partitions: 3, idle: 2, failing: 0 })
+    );
     update(0, "g/{group}/2", 0, 0);
     assert_eq!(update(0, "g/{group}/size", 0, 0)[0].groups[0].1.idle, 3);
     let rows = update(1, "h/{group}/1", 1, 0);
     assert_eq!((rows[1].keys.len(), rows[1].groups.len()), (1, 0), "a part is no group");
+}
+
+#[test]
+fn a_partition_fails_only_if_the_signs_go_on_for_a_minute() {
+    let mut failures = failures::Failures::default();
+    // Partition 1 fails once, 2 is killed at two moves, 3 takes its worker down each time, and 4 is restarted in place.
+    failures.set_named(Token(1), vec![1, 4]);
+    let counts = (0..=24).map(|mark| {
+        let now_ms = mark * 10_000;
+        match mark {
+            4 => failures.set_named(Token(1), vec![4]),
+            12 => failures.set_named(Token(1), Vec::new()),
+            0 | 5 => failures.note(2, now_ms),
+            _ => {}
+        }
+        if mark % 3 == 0 && mark <= 15 {
+            failures.note(3, now_ms);
+        }
+        failures.count(now_ms)
+    });
+    let counts: String = counts.map(|count| count.to_string()).collect();
+    assert_eq!(counts, "0000002222222222221111000");
 }

@@ -151,7 +151,7 @@ fn as_text(value: &Value, key: &Key) -> Result<String, String> {
         (Kind::Text | Kind::List, Value::String(text)) => Ok(text.clone()),
         // Joined, such items would choose other keys than those that were named.
         (Kind::List, Value::Array(items))
-            if key.name == "audit-prefixes"
+            if key.name.ends_with("-prefixes")
                 && items.iter().filter_map(Value::as_str).any(|it| it.is_empty() || it.contains(',')) =>
         {
             Err("an item is empty or has a comma; write \"*\" for all keys, and end a prefix before a comma".to_owned())

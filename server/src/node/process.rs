@@ -175,6 +175,7 @@ fn setup(
         snapshot_entries: process.snapshot_entries,
         log_keep: config.snapshot_keep_entries(),
         audit_prefixes: cluster.audit_prefixes.clone(),
+        record_prefixes: cluster.record_prefixes.clone(),
         limits,
         access,
         enforcer: enforcer.copying_to(&dirs),

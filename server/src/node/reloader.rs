@@ -50,6 +50,7 @@ impl Reloader {
             let shared = Arc::clone(&shared);
             move || run(&mut shared.lock().unwrap_or_else(PoisonError::into_inner))
         };
+        signal.add(crate::audited::request_census);
         signal.add(action(Self::reload));
         setup.enforcer.on_change(action(Self::follow_policy));
         if has_files {

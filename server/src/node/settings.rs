@@ -37,7 +37,8 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
         Mode::Optional => "optional",
         Mode::On => "on",
     };
-    let audited = Some(cluster.audit_prefixes.all()).filter(|prefixes| !prefixes.is_empty());
+    let listed =
+        |prefixes: &[String]| (!prefixes.is_empty()).then(|| digest(format!("{prefixes:?}")));
     let secret_ms = cluster.secret_file.as_deref().map_or(0, modified_ms);
     vec![
         Setting { digest: seal(secret, 0), ..dated("secret-file", secret_ms) },
@@ -50,7 +51,8 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
         plain("auto-transfer", &cluster.auto_transfer),
         plain("rejoin", &cluster.rejoin),
         hidden("keep-dir", config.process.keep_dir.as_ref().map(|_| 1)),
-        hidden("audit-prefixes", audited.map(|prefixes| digest(format!("{prefixes:?}")))),
+        hidden("audit-prefixes", listed(cluster.audit_prefixes.all())),
+        hidden("record-prefixes", listed(cluster.record_prefixes.all())),
         plain("ttl-max-s", &cluster.ttl_max_s),
         hidden("backup-to", cluster.backup_to.as_ref().map(|place| digest(place.to_string()))),
         plain("backup-every-s", &cluster.backup_every_s),

@@ -63,6 +63,8 @@ pub struct Setup {
     pub log_keep: u64,
     /// The keys that have a record and metrics.
     pub audit_prefixes: Prefixes,
+    /// Further keys that have only a record.
+    pub record_prefixes: Prefixes,
     /// The limits.
     pub limits: Limits,
     /// Who clients are, and what they may do.

@@ -12,7 +12,7 @@ use rand::Rng as _;
 use super::Rt;
 use super::host::Host;
 use super::setup::Setup;
-use crate::audited::Audited;
+use crate::audited::{Audited, Source};
 use crate::env::{Clock as _, Env};
 use crate::error::NodeError;
 use crate::lease::CoreWheel;
@@ -58,12 +58,21 @@ pub(super) async fn open<H: Host>(
         ttl_ms_max: setup.start.ttl_ms_max,
         token_floor: setup.start.token_floor,
     };
+    let recorded = setup.record_prefixes.union(&setup.audit_prefixes);
     let mut shards = Vec::new();
     for id in (0..record.shards).skip(core).step_by(setup.cores).map(ShardId) {
         let state = Rc::new(RefCell::new(State::new(id)));
-        let audited = (!setup.audit_prefixes.all().is_empty()).then(|| {
-            let (prefixes, log) = (setup.audit_prefixes.clone(), &leasehold_log::RECORD);
-            Rc::new(RefCell::new(Audited::new(prefixes, setup.me.node, id, log)))
+        let audited = (!recorded.all().is_empty()).then(|| {
+            let Setup { me, audit_prefixes, .. } = setup;
+            let source =
+                Source { cluster: record.cluster, node: me.node, shard: id, shards: record.shards };
+            let log = &leasehold_log::RECORD;
+            Rc::new(RefCell::new(Audited::new(
+                recorded.clone(),
+                audit_prefixes.clone(),
+                source,
+                log,
+            )))
         });
         let audit = audited.clone().map(|audited| Audit {
             audited,
@@ -141,7 +150,9 @@ impl<E: Env> ApplySink for ShardSink<E> {
     }
 
     fn dated(&self, wall_ms: u64) {
-        self.audit.as_ref().inspect(|audit| audit.audited.borrow_mut().dated(wall_ms));
+        if let Some(Audit { audited, clock, .. }) = &self.audit {
+            audited.borrow_mut().dated(wall_ms, || clock.wall_ms());
+        }
         self.shard.get().inspect(|shard| shard.dated(wall_ms));
     }
 

@@ -25,11 +25,10 @@ use leasehold_protocol::shard::{check_label, check_reason};
 use openraft::AsyncRuntime;
 
 use super::cleanup::{Cause, Demand, Source};
-use super::waits::Resent;
 use super::{Origin, Shard};
 use crate::access::{Access, Permissions, Right};
 use crate::env::channels::oneshot;
-use crate::env::{Clock, Env, give_way};
+use crate::env::{Env, give_way};
 use crate::raft::Leadership;
 use crate::reply::{OneReply, ReplyTo};
 
@@ -146,8 +145,8 @@ impl<E: Env> Shard<E> {
     pub(super) fn note_resent(&self, leadership: Leadership, caller: &Caller, to: &ReplyTo) {
         if is_queued(&self.state.borrow(), caller.lease, caller.number) {
             let via = to.pass().unwrap_or_default().via;
-            let resent = Resent { under: leadership, via, at: self.clock.now() };
-            self.waits.borrow_mut().note_resent((caller.lease, caller.number), resent);
+            let wait = (caller.lease, caller.number);
+            self.waits.borrow_mut().note_resent(wait, leadership, via);
             self.roll_calls.heard();
         }
     }

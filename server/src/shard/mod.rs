@@ -211,8 +211,7 @@ impl<E: Env> Shard<E> {
     ) -> Rc<Self> {
         let ShardCore { shards_total, clock, wheel, metrics, watch_sizes, access, .. } = core;
         let watches = watch::Watches::new(&state.borrow(), watch_sizes);
-        let prefixes =
-            audited.as_ref().map(|it| it.borrow().prefixes().clone()).unwrap_or_default();
+        let prefixes = audited.as_ref().map(|it| it.borrow().watched().clone()).unwrap_or_default();
         let head = state.borrow().revision();
         let past = RefCell::new(Past::new(watch_sizes, prefixes, head, clock.wall_ms()));
         let shard = Rc::new(Self {

@@ -1,8 +1,9 @@
 //! Proposes a switch-over only after its successor has shown that it is alive.
 //!
 //! The next renewal could be minutes away, so the leader holds a *roll call*: whichever node has the
-//! successor's wait answers it with `resync`. A living client of any release then sends its acquire again
-//! at once, under the same number, and so keeps its place.
+//! successor's wait answers it with `resync`. A living client then sends its acquire again
+//! under the same number, and so keeps its place. The roll is called twice, because one copy may have other
+//! causes: a new connection, or a library that has stopped waiting for its hung program after an earlier call.
 //!
 //! No hold has the token 0, so a request with it is always refused. It gets its roll call first, by which
 //! a client can tell a dead waiter from a living one without changing anything.
@@ -15,7 +16,7 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::ErrorReply;
+use leasehold_protocol::reply::{ErrorReply, ROLL_CALL_MS};
 use openraft::AsyncRuntime;
 
 use super::Shard;
@@ -24,9 +25,7 @@ use super::waits::WaitName;
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, within};
 
-/// A waiter whose node has just died needs up to a second to find another. The refusal must still arrive
-/// within the 2 s that a client allows for one attempt.
-const ANSWER_TIME: Duration = Duration::from_millis(1_500);
+const ANSWER_TIME: Duration = Duration::from_millis(ROLL_CALL_MS);
 
 /// Wakes the switch-overs that wait for their successors.
 #[derive(Default)]
@@ -90,14 +89,22 @@ impl<E: Env> Shard<E> {
     }
 
     async fn answers_roll_call(&self, wait: WaitName) -> bool {
-        let began = self.clock.now();
-        let has_answered = || self.waits.borrow().resent(wait).is_some_and(|it| it.at > began);
+        let twice = async {
+            self.call_roll(wait).await;
+            self.call_roll(wait).await;
+        };
+        within::<E, _>(ANSWER_TIME, twice).await.is_some()
+    }
+
+    /// Returns when the waiter has answered.
+    async fn call_roll(&self, wait: WaitName) {
+        let copies = || self.waits.borrow().resent(wait).map(|it| it.copies);
+        let before = copies();
         let call = async {
             self.group.call_roll(codec::encode(&wait)).await;
             std::future::pending::<()>().await;
         };
-        let answer = E::Rt::select2(self.roll_calls.resent.until(has_answered), call);
-        within::<E, _>(ANSWER_TIME, answer).await.is_some()
+        E::Rt::select2(self.roll_calls.resent.until(|| copies() > before), call).await;
     }
 
     pub(super) fn listen_for_roll_calls(self: &Rc<Self>) {

@@ -15,10 +15,11 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, NodeId, Number, Secret};
 use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::reply::ROLL_CALL;
 
 use crate::env::MonoTime;
 use crate::raft::Leadership;
-use crate::reply::ReplyTo;
+use crate::reply::{ReplyTo, error};
 
 /// Maximum number of registered waits of a shard on one node; beyond that the answer is `busy`.
 const WAITS_MAX: usize = 500_000;
@@ -50,7 +51,8 @@ pub(super) struct Waits {
 pub(super) struct Resent {
     pub(super) under: Leadership,
     pub(super) via: NodeId,
-    pub(super) at: MonoTime,
+    /// How many there have been.
+    pub(super) copies: u64,
 }
 
 struct Registered {
@@ -61,8 +63,9 @@ struct Registered {
 }
 
 impl Waits {
-    pub(super) fn note_resent(&mut self, wait: WaitName, resent: Resent) {
-        self.resent.insert(wait, resent);
+    pub(super) fn note_resent(&mut self, wait: WaitName, under: Leadership, via: NodeId) {
+        let copies = self.resent(wait).map_or(1, |earlier| earlier.copies + 1);
+        self.resent.insert(wait, Resent { under, via, copies });
     }
 
     pub(super) fn resent(&self, wait: WaitName) -> Option<Resent> {
@@ -153,7 +156,7 @@ impl Waits {
     /// Tells a waiter to send its acquire again, if it is registered here.
     pub(super) fn send_back(&mut self, wait: WaitName) {
         if let Some(registered) = self.by_number.remove(&wait) {
-            registered.to.error(ErrorCode::RESYNC, NodeId(0));
+            registered.to.send(&error(ErrorCode::RESYNC, ROLL_CALL.to_owned(), NodeId(0), 0));
         }
     }
 

@@ -11,6 +11,8 @@ use leasehold_core::{Change, Changes, EndedHold};
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::history::{HistoryPosition, HistoryRequest, PastHold, WaitStart};
 use leasehold_protocol::ids::{LeaseId, Number, Revision};
+use leasehold_protocol::request::CAUSE_INTERRUPTED;
+use leasehold_protocol::work::Unfinished;
 
 pub(crate) use self::recalled::Recalled;
 use super::endings::{Announced, Ending};
@@ -52,10 +54,20 @@ impl Record {
 
     /// Returns whether the holder is known to have fallen silent or crashed.
     fn has_expired(&self) -> bool {
-        self.hold.reason == EndReason::LeaseExpired && self.ending.is_some() && self.may_be_loss()
+        self.hold.reason == EndReason::LeaseExpired
+            && self.ending.is_some()
+            && self.may_be_loss()
+            && self.cause() != Some(CAUSE_INTERRUPTED)
     }
 
-    fn cause(&self) -> Option<&String> {
+    fn is_failed_release(&self) -> bool {
+        self.hold.reason == EndReason::Released && self.hold.unfinished == Some(Unfinished::Failed)
+    }
+
+    fn cause(&self) -> Option<&str> {
+        if self.is_failed_release() {
+            return Some(CAUSE_INTERRUPTED);
+        }
         match self.ending.as_deref()? {
             Ending::Abandoned(cause) if self.hold.reason == EndReason::LeaseExpired => Some(cause),
             _ => None,
@@ -63,8 +75,9 @@ impl Record {
     }
 
     fn may_be_loss(&self) -> bool {
-        !self.is_minimum_hold()
-            && matches!(self.hold.reason, EndReason::LeaseExpired | EndReason::Forced { .. })
+        self.is_failed_release()
+            || !self.is_minimum_hold()
+                && matches!(self.hold.reason, EndReason::LeaseExpired | EndReason::Forced { .. })
     }
 
     fn label(&self) -> &[u8] {
@@ -75,7 +88,7 @@ impl Record {
         let reason = match &self.hold.reason {
             EndReason::Forced { who, why } => who.len() + why.len(),
             _ if self.ending.is_none() => 0,
-            _ => size_of::<Ending>() + self.cause().map_or(0, String::len),
+            _ => size_of::<Ending>() + self.cause().map_or(0, str::len),
         };
         FIXED_COST + self.hold.key.len() + self.label().len() + reason
     }
@@ -92,7 +105,7 @@ impl Record {
             reason: self.hold.reason.clone(),
             lost: self.may_be_loss() && !self.is_unexplained(),
             minimum_hold: self.is_minimum_hold(),
-            cause: self.cause().cloned(),
+            cause: self.cause().map(str::to_owned),
         }
     }
 }
@@ -342,6 +355,7 @@ mod tests {
             since_ms: 0,
             lasted_ms: 1,
             forced: false,
+            unfinished: None,
         }
     }
 

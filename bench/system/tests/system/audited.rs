@@ -8,7 +8,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, token_hash};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::pipe::Pipe;
-use leasehold_harness::process::beside_others;
+use leasehold_harness::process::{beside_others, binary};
 use leasehold_harness::{documents, skip};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -32,29 +32,48 @@ fn operate(cluster: &Cluster, line: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Runs one of the manual's commands, at this time if it has one, and returns what it prints.
-fn as_in_the_manual(cluster: &Cluster, index: usize, at: &str) -> Vec<Value> {
-    let pages = documents::all().expect("readable");
-    let page = pages.iter().find(|it| it.path.ends_with("operate/elections.md")).expect("a page");
-    let block = page.blocks().into_iter().filter(|it| it.language == "sh").nth(index);
-    let script = block.expect("a command").text.replace("2027-01-31T10:00:00Z", at);
-    let shipped = documents::root().join("docs/monitoring").display().to_string();
-    let script = script.replace("/usr/share/leasehold", &shipped);
-    let output = Command::new("sh").args(["-ec", &script]).current_dir(cluster.path()).run();
-    assert!(output.status.success(), "{}", output.text());
-    lines(&output.text())
-}
-
-fn lines(text: &str) -> Vec<Value> {
-    text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
-}
-
-fn merged(cluster: &Cluster) -> Vec<Value> {
+/// Saves the nodes' logs as the manual says.
+fn save_logs(cluster: &Cluster) {
     for id in cluster.ids() {
         fs::write(cluster.path().join(format!("node{id}.log")), cluster.log(id)).expect("writable");
     }
-    as_in_the_manual(cluster, 0, "");
-    lines(&fs::read_to_string(cluster.path().join("record.jsonl")).expect("it is written"))
+}
+
+/// Runs the manual's command with this beginning on the saved logs. Returns its exit code, and what it prints.
+fn as_in_the_manual(cluster: &Cluster, start: &str, at: &str) -> (i32, String) {
+    let pages = documents::all().expect("readable");
+    let page = pages.iter().find(|it| it.path.ends_with("operate/elections.md")).expect("a page");
+    let block =
+        page.blocks().into_iter().find(|it| it.language == "sh" && it.text.starts_with(start));
+    let script = block.expect("a command").text.replace("2027-01-31T10:00:00Z", at);
+    let script = script.replace(
+        "leasehold ",
+        &format!("{} ", binary("leasehold").expect("it is built").display()),
+    );
+    let output = Command::new("sh").args(["-ec", &script]).current_dir(cluster.path()).run();
+    (output.status.code().expect("it exits"), output.text())
+}
+
+/// Waits until the logs reach beyond a time.
+fn holder(cluster: &Cluster, at: &str) -> (i32, String) {
+    let mut answer = (0, String::new());
+    until("the logs tell", || {
+        save_logs(cluster);
+        answer = as_in_the_manual(cluster, "leasehold holder", at);
+        !["the logs end", "no census", "no line"].iter().any(|doubt| answer.1.contains(doubt))
+    });
+    answer
+}
+
+fn now() -> String {
+    Command::new("date").args(["-u", "+%FT%T.%3NZ"]).run().text().trim().to_owned()
+}
+
+fn merged(cluster: &Cluster) -> Vec<Value> {
+    save_logs(cluster);
+    let (code, text) = as_in_the_manual(cluster, "cat ", "");
+    assert_eq!(code, 0, "{text}");
+    text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
 }
 
 /// The candidates of one election, and what they have seen.
@@ -139,8 +158,8 @@ fn the_merged_record_is_what_the_clients_saw() {
     let busy = Pipe::spawn(command(&cluster, "busy", "pipe --ttl 10m"));
     let busy = std::thread::spawn(|| keep_busy(busy, &IS_OVER));
     let gaps = |cluster: &Cluster, cause: &str| {
-        merged(cluster);
-        as_in_the_manual(cluster, 2, "").iter().filter(|gap| gap["cause"] == cause).count()
+        let logs: String = cluster.ids().map(|id| cluster.log(id)).collect();
+        logs.matches(&format!(r#""cause":"{cause}","after""#)).count()
     };
 
     let mut election = Election { candidates: Vec::new(), token: 0, seen: Vec::new() };
@@ -181,7 +200,6 @@ fn the_merged_record_is_what_the_clients_saw() {
         record.iter().any(|line| line["reason"] == "forced")
     });
     assert!(gaps(&cluster, "start") >= 3);
-    record.retain(|line| line["event"] != "gap" && line["event"] != "held");
     assert_eq!(record.len(), election.seen.len(), "{record:#?}");
     for (line, seen) in record.iter().zip(&election.seen) {
         let mut fields = seen.as_object().expect("an object").iter();
@@ -194,18 +212,16 @@ fn the_merged_record_is_what_the_clients_saw() {
 
     let asked = record.iter().find(|line| line["why"] == "CHG-host-c").expect("it is there");
     let at = record.iter().find(|line| line["token"] == asked["token"]).expect("its grant");
-    let hold = as_in_the_manual(&cluster, 1, at["timestamp"].as_str().expect("a time"));
-    assert!(hold.iter().all(|line| line["holder"] == "trading/host-b"), "{hold:?}");
-    let events: Vec<_> = hold.iter().map(|line| &line["event"]).collect();
+    let (code, hold) = holder(&cluster, at["timestamp"].as_str().expect("a time"));
+    assert!(code == 0 && hold.starts_with("trading/host-b held trading/eu at"), "{hold}");
+    let events: Vec<_> =
+        hold.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1)).collect();
     assert_eq!(events, ["granted", "release_requested", "ended"]);
 }
 
 #[test]
 fn a_gap_neither_hides_a_holder_nor_prolongs_one() {
     let _slot = beside_others();
-    if !skip::installed(&["jq"]) {
-        return;
-    }
     let spec = Spec { nodes: 1, ..Spec::default() }.flag("snapshot-entries", 100);
     let mut cluster = Cluster::start(spec.flag("audit-prefixes", KEY)).expect("a cluster");
     let restart = |cluster: &mut Cluster, prefix| {
@@ -226,7 +242,66 @@ fn a_gap_neither_hides_a_holder_nor_prolongs_one() {
         first.done(json!({ "op": op, "key": "other" }));
     }
     restart(&mut cluster, Some(KEY));
-    until("it is recorded", || merged(&cluster).iter().any(|line| line["event"] == "held"));
-    let hold = as_in_the_manual(&cluster, 1, "2100-01-01T00:00:00Z");
-    assert_eq!(hold.iter().map(|line| &line["holder"]).collect::<Vec<_>>(), ["host-b"]);
+    until("it is recorded", || cluster.log(1).contains(r#""event":"held""#));
+    let (code, hold) = holder(&cluster, &now());
+    assert!(code == 0 && hold.starts_with("host-b held") && !hold.contains("host-a"), "{hold}");
+}
+
+fn lead(cluster: &Cluster, label: &str) -> Pipe {
+    let mut pipe = Pipe::with_options(cluster, &[1], &["--ttl", "10m", "--label", label]);
+    pipe.done(json!({ "op": "acquire", "key": KEY }));
+    pipe
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_the_record_outlasts_a_rotation_and_the_loss_of_all_disks() {
+    let _slot = beside_others();
+    let spec = Spec { nodes: 1, ..Spec::default() }.flag("record-prefixes", "trading/");
+    let mut cluster = Cluster::start(spec).expect("a cluster");
+    let before_logs = now();
+    let old = lead(&cluster, "host-a");
+    assert_eq!(holder(&cluster, &now()).0, 0);
+    // The grant is in a file that is gone.
+    cluster.open_log(1).unwrap().set_len(0).unwrap();
+    cluster.signal(1, Signal::HUP).unwrap();
+    let after_rotation = now();
+    let (code, text) = holder(&cluster, &after_rotation);
+    assert!(
+        code == 0 && text.starts_with("host-a held") && !cluster.log(1).contains("granted"),
+        "{text}"
+    );
+
+    cluster.kill_all().unwrap();
+    drop(old);
+    let in_outage = now();
+    let (code, text) = as_in_the_manual(&cluster, "leasehold holder", &in_outage);
+    assert!(
+        code == 124 && text.contains("the logs end") && text.contains("host-a held it"),
+        "{text}"
+    );
+    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    cluster.start_all().unwrap();
+    let mut new = lead(&cluster, "host-b");
+    let under_new = now();
+    new.done(json!({ "op": "release", "key": KEY }));
+    assert_eq!(holder(&cluster, &now()).0, 1);
+    let (code, text) = holder(&cluster, &under_new);
+    assert!(code == 0 && text.starts_with("host-b held") && !text.contains("host-a"), "{text}");
+    let (code, text) = holder(&cluster, &in_outage);
+    assert!(code == 124 && text.contains("those of the next begin"), "{text}");
+    assert_eq!(holder(&cluster, &before_logs).0, 124);
+
+    // As people save logs: compressed by logrotate, from a journal, and through PowerShell.
+    let log = cluster.log(1);
+    let with_prefix = log.replace("\n", "\r\nJan 31 10:00:00 host leaseholdd[7]: ");
+    let utf16: Vec<u8> =
+        format!("\u{feff}{with_prefix}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(cluster.path().join("node1.log"), utf16).unwrap();
+    Command::new("gzip").arg("node1.log").current_dir(cluster.path()).succeeds();
+    assert!(
+        as_in_the_manual(&cluster, "leasehold holder", &after_rotation)
+            .1
+            .starts_with("host-a held")
+    );
 }

@@ -10,7 +10,7 @@
 //! | `lock CLIENT key [wait] [patient=0] [shared=1] [progress]` | the fencing token |
 //! | `get CLIENT key` | the holder's fencing token, or 0 |
 //! | `observe CLIENT key after` | the first fencing token above `after` that an observer sees |
-//! | `join CLIENT key partitions [progress]` | `ok`, when the worker has left the group |
+//! | `join CLIENT key partitions [progress] [independent=1]` | `ok`, when the worker has left the group |
 //! | `next WORKER` | the fencing token and the number of the next partition that it gets |
 //! | `check HOLD` | the remaining validity in nanoseconds |
 //! | `work HOLD` | `lost`, or `stopping` for a partition, when the library stops the work |

@@ -265,7 +265,11 @@ impl Holding {
                 Some("the death of the leasehold command".to_owned())
             }
             Some(other) => Some(other.cause()),
-            None => (has_failed && self.has_lock_delay).then(|| format!("exit code {exit}")),
+            None if has_failed => {
+                self.seen.holds.iter().for_each(HoldMonitor::note_failure);
+                self.has_lock_delay.then(|| format!("exit code {exit}"))
+            }
+            None => None,
         }
     }
 }

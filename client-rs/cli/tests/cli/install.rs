@@ -56,7 +56,7 @@ fn programs_and_what_belongs_to_them_are_installed() {
         let script = std::fs::read_to_string(usr.join("share").join(other)).expect("it is there");
         assert!(verbs.iter().all(|verb| script.contains(verb.as_str())), "{other}");
     }
-    for file in ["alerts.yml", "dashboard.json", "holder.jq", "leasehold.proto"] {
+    for file in ["alerts.yml", "dashboard.json", "leasehold.proto"] {
         assert!(usr.join("share/leasehold").join(file).exists(), "{file}");
     }
     assert!(usr.join("share/doc/leasehold/docs/reference/configuration.md").exists());

@@ -45,7 +45,11 @@ async fn a_delayed_release_keeps_the_key_for_its_time_and_has_no_lock_delay() {
     let request = AcquireRequest { lock_delay: millis(60_000), ..lock("k") };
     let handle = rig.caller.acquire(request).await.expect("free").handle;
     let (released, delay) = (Instant::now(), millis(500));
-    rig.caller.locks().release_later(ReleaseLaterRequest { handle, delay }).await.expect("held");
+    rig.caller
+        .locks()
+        .release_later(ReleaseLaterRequest { handle, delay, abandon_after: None })
+        .await
+        .expect("held");
     rig.caller.acquire(AcquireRequest { wait: millis(30_000), ..lock("k") }).await.expect("free");
     assert!(released.elapsed() >= duration(delay));
 }

@@ -90,7 +90,11 @@ impl Caller {
 
     pub(crate) async fn release(&self, handle: &str) -> Result<(), Status> {
         self.locks()
-            .release(self.signed(ReleaseRequest { handle: handle.into(), lost: false }))
+            .release(self.signed(ReleaseRequest {
+                handle: handle.into(),
+                lost: false,
+                failed: false,
+            }))
             .await
             .map(drop)
     }

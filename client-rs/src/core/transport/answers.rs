@@ -191,6 +191,27 @@ impl<T> Transport<T> {
         Some(pause)
     }
 
+    /// Like `retry`, for an answer that says nothing against its node, and with the owner's own pause.
+    pub(crate) fn retry_after(&mut self, refusal: &Refusal, pause: Duration) {
+        let Answer { id, is_to_last_attempt, .. } = refusal.answer;
+        if !is_to_last_attempt {
+            return;
+        }
+        self.exchange_mut(id).is_uncertain = true;
+        self.return_permit(id);
+        self.set_state(id, State::Resting, self.now.after(pause));
+        if pause.is_zero() {
+            self.dispatch_soon(id);
+        }
+    }
+
+    /// Ends the pause before the next attempt, if the exchange is in one.
+    pub(crate) fn retry_now(&mut self, id: ExchangeId) {
+        if self.exchanges.get(id).is_some_and(|exchange| exchange.state == State::Resting) {
+            self.dispatch_soon(id);
+        }
+    }
+
     fn failed_attempt(&self, refusal: &Refusal, target: Target) -> FailedAttempt {
         let exchange = &self.exchanges[refusal.answer.id];
         let (leader, retry_after_ms) = match &refusal.reply {

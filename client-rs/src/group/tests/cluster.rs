@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_core::State;
-use leasehold_protocol::command::Command;
+use leasehold_protocol::command::{Command, Level};
 use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
@@ -35,6 +35,9 @@ impl Cluster {
             (State::new(SHARD), std::env::var_os("LEASEHOLD_SIM_LIVE").is_some());
         let mut cluster = Self { now, state, history, forced, deadlines, timers, is_live };
         cluster.apply(&Command::Begin { token_base: Token(1) });
+        for to in [Level::V2, Level::V3] {
+            cluster.apply(&Command::Upgrade { to });
+        }
         cluster
     }
 

@@ -82,6 +82,66 @@ fn a_join_or_leave_moves_only_what_it_must() {
     }
 }
 
+/// Returns a world whose workers state 12 partitions, and whose next ones state 16.
+fn before_growth(seed: u64, workers: usize) -> World {
+    let mut world = World::new(seed);
+    world.are_items_hashed = false;
+    (world.count, world.is_independent) = (12, seed.is_multiple_of(2));
+    (0..workers).for_each(|_| world.join());
+    world.settle();
+    (world.count, world.is_independent) = (16, true);
+    world
+}
+
+fn working(world: &World) -> usize {
+    world.processes.iter().flat_map(Process::working).count()
+}
+
+#[test]
+fn a_group_grows_when_its_last_old_worker_has_gone_and_moves_nothing_for_that() {
+    for seed in seeds(0..12) {
+        let workers = [1, 3, 4, 14][seed as usize % 4];
+        let mut world = before_growth(seed, workers);
+        (0..workers).for_each(|_| world.join());
+        for _ in 1..workers {
+            world.inject_at(Fault::Leave, 0);
+            (0..700).for_each(|_| world.tick());
+            assert_eq!(working(&world), 12, "seed {seed}");
+        }
+        (0..700).for_each(|_| world.tick());
+        let share = world.processes[0].working().count();
+        world.witness.starts = 0;
+        let fault = if seed % 3 == 0 { Fault::Crash } else { Fault::Leave };
+        world.inject_at(fault, 0);
+        assert_eq!((world.settle(), working(&world)), (share + 4, 16), "seed {seed}");
+
+        // A rollback does not make the number fall.
+        world.count = 12;
+        world.join();
+        world.count = 16;
+        assert_eq!((world.settle(), working(&world), world.processes.len()), (0, 16, workers));
+    }
+}
+
+#[test]
+fn a_group_grows_through_faults() {
+    for seed in seeds(0..20) {
+        let mut world = before_growth(seed, 3);
+        for _ in 0..20 {
+            let fault = FAULTS[world.rng.random_range(..FAULTS.len())];
+            world.inject(if matches!(fault, Fault::NewCount) { Fault::Join } else { fault });
+            (0..world.rng.random_range(0..60)).for_each(|_| world.tick());
+        }
+        for index in 0..world.processes.len() {
+            if world.processes[index].count == 12 {
+                world.inject_at(Fault::Leave, index);
+            }
+        }
+        world.settle();
+        assert_eq!(working(&world), 16, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_restarted_worker_gets_its_partitions_back() {
     for seed in seeds(0..12) {

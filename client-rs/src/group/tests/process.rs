@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use leasehold_protocol::command::{Caller, Command, Want};
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::group::accepts_value;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
+use leasehold_protocol::limits::PERMITS_MAX;
 use leasehold_protocol::outcome::Outcome;
 use rand::RngExt;
 
@@ -14,6 +16,7 @@ use super::TTL;
 use super::cluster::{Cluster, SHARD};
 use super::world::World;
 use crate::clock::BootTime;
+use crate::core::Options;
 use crate::error::Error;
 use crate::group::keys::{Keys, Role, count_value, worker_value};
 use crate::group::member::{Action, Member};
@@ -41,6 +44,8 @@ struct Lock {
     release_at: Option<BootTime>,
     /// The token in the value of a worker's key.
     seen: Token,
+    /// The count in the value of a partition's key.
+    count: u32,
 }
 
 enum Report {
@@ -65,6 +70,8 @@ pub(super) struct Process {
     /// The watch's position in the history; `None` if it must begin with a state.
     pub(super) position: Option<usize>,
     pub(super) is_leaving: bool,
+    is_independent: bool,
+    wants_growth: bool,
     keys: Keys,
     member: Member,
     pages: VecDeque<WatchItem>,
@@ -77,7 +84,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn new(id: u64, count: u32) -> Self {
+    pub(super) fn new(id: u64, count: u32, is_independent: bool) -> Self {
         let keys = Keys::of("g").expect("valid");
         let mut process = Self {
             id,
@@ -85,7 +92,9 @@ impl Process {
             stalls: Stalls::default(),
             position: None,
             is_leaving: false,
-            member: Member::new(keys.clone(), SHARD, count),
+            is_independent,
+            wants_growth: false,
+            member: Member::new(keys.clone(), SHARD, count, is_independent),
             keys,
             pages: VecDeque::new(),
             reports: VecDeque::new(),
@@ -190,6 +199,7 @@ impl Process {
                 Action::Acquire(role) => {
                     assert!(self.locks.insert(role, Lock::default()).is_none(), "{role:?} twice");
                 }
+                Action::Grow => self.wants_growth = true,
                 Action::GiveUp(role) => {
                     let Some(lock) = self.locks.get_mut(&role) else { continue };
                     lock.is_given_up = true;
@@ -216,7 +226,9 @@ impl Process {
             assert!(permits.iter().any(|it| it.lease == sent.0), "work starts without a permit");
             lock.is_working = true;
             world.cluster.log(format_args!("worker {} starts {number}/{}", self.id, self.count));
-            world.witness.start(now, token, number, self.count);
+            // Independent partitions share no items, whatever their number.
+            let count = if world.are_items_hashed { self.count } else { PERMITS_MAX };
+            world.witness.start(now, token, number, count);
             self.promise(world, &self.locks[&role]);
         }
     }
@@ -270,15 +282,20 @@ impl Process {
             return None;
         }
         let must_end = lock.release_at.is_some_and(|at| at <= now);
-        let is_value_outdated = role == Role::Worker && lock.seen != self.member.seen();
+        let is_value_outdated = match role {
+            Role::Worker => lock.seen != self.member.seen(),
+            Role::Partition(_) => lock.count < self.member.count(),
+            Role::Size => self.wants_growth,
+        };
         if let Some(token) = lock.token
             && is_value_outdated
             && is_online
             && world.advances()
         {
-            lock.seen = self.member.seen();
+            (lock.seen, lock.count) = (self.member.seen(), self.member.count());
+            self.wants_growth &= role != Role::Size;
             let key = self.keys.key(role, self.id).into_bytes();
-            let (caller, value) = (self.next.caller(0), worker_value(&[], lock.seen).into());
+            let (caller, value) = (self.next.caller(0), self.value(role, lock));
             self.next.1 += 3;
             world.cluster.apply(&Command::SetValue { caller, key, token, value });
         }
@@ -304,6 +321,15 @@ impl Process {
         None
     }
 
+    fn value(&self, role: Role, lock: &Lock) -> Vec<u8> {
+        match role {
+            Role::Partition(_) => count_value(lock.count).into(),
+            Role::Worker => worker_value(&[], lock.seen).into(),
+            Role::Size if self.is_independent => accepts_value(self.count).into(),
+            Role::Size => Vec::new(),
+        }
+    }
+
     /// Sends an acquire, under a new lease if the last one has run out.
     fn send(&mut self, world: &mut World, role: Role, lock: &mut Lock) -> Result<(), Error> {
         let cluster = &mut world.cluster;
@@ -313,14 +339,12 @@ impl Process {
             let Outcome::Opened { lease, .. } = cluster.apply(&open) else { panic!("no lease") };
             (self.next, self.valid_until) = (Sent(lease, 1), cluster.now.after(TTL));
         }
-        let (mode, limit, value, delay) = match role {
-            Role::Partition(_) => {
-                (Mode::EXCLUSIVE, 0, count_value(self.count).into(), world.lock_delay)
-            }
-            Role::Worker => {
-                (Mode::EXCLUSIVE, 0, worker_value(&[], Token(0)).into(), Duration::ZERO)
-            }
-            Role::Size => (Mode::permits(1), self.count, Vec::new(), Duration::ZERO),
+        (lock.seen, lock.count) = (Token(0), self.member.count());
+        let value = self.value(role, lock);
+        let (mode, limit, delay) = match role {
+            Role::Partition(_) => (Mode::EXCLUSIVE, 0, world.lock_delay),
+            Role::Worker => (Mode::EXCLUSIVE, 0, Duration::ZERO),
+            Role::Size => (Mode::permits(1), lock.count, Duration::ZERO),
         };
         let key = self.keys.key(role, self.id).into_bytes();
         let wants = vec![Want { key, mode, limit, reentrant: false }];
@@ -335,7 +359,7 @@ impl Process {
             wait_ms,
             delay_ms,
         }) {
-            Outcome::Refused { code, .. } => Err(code.into()),
+            Outcome::Refused { code, token, .. } => Err(Options::PLAIN.refusal(code, token).into()),
             _ => Ok(()),
         }
     }

@@ -68,6 +68,9 @@ pub(super) struct World {
     pub(super) processes: Vec<Process>,
     /// The count that new workers state.
     pub(super) count: u32,
+    /// Whether new workers declare their partitions independent.
+    pub(super) is_independent: bool,
+    pub(super) are_items_hashed: bool,
     pub(super) lock_delay: Duration,
     /// The probability that a request, a report or a watch advances in a tick.
     pub(super) speed: f64,
@@ -87,6 +90,8 @@ impl World {
             cluster: Cluster::new(),
             witness: Witness::default(),
             processes: Vec::new(),
+            is_independent: false,
+            are_items_hashed: true,
             speed: 0.7,
             last_id: 0,
             seed,
@@ -103,7 +108,7 @@ impl World {
 
     pub(super) fn join(&mut self) {
         self.last_id += 1;
-        self.processes.push(Process::new(self.last_id, self.count));
+        self.processes.push(Process::new(self.last_id, self.count, self.is_independent));
     }
 
     pub(super) fn tick(&mut self) {

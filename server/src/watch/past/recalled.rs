@@ -10,6 +10,7 @@ use leasehold_core::EndedHold;
 use leasehold_protocol::event::EndReason;
 use leasehold_protocol::history::{HistoryPosition, HistoryReply, PastHold};
 use leasehold_protocol::ids::{Revision, Token};
+use leasehold_protocol::work::Unfinished;
 
 use super::{Ending, Part, Past, Record};
 
@@ -67,6 +68,8 @@ impl Record {
             token: past.token,
             mode: past.mode,
             forced: matches!(past.reason, EndReason::Forced { .. }),
+            unfinished: (past.lost && past.reason == EndReason::Released)
+                .then_some(Unfinished::Failed),
             reason: past.reason,
             since_ms: past.since_ms,
             lasted_ms: past.ended_ms.saturating_sub(past.since_ms),
