@@ -1,8 +1,25 @@
 # Alerts for Prometheus. The job of each cluster must have a name that begins with "leasehold".
 # The thresholds fit the default settings; docs/operate/monitor.md says what to do about each alert.
+#
+# If a scrape job sets a label that a metric has too, such as `group`, Prometheus renames the metric's to
+# `exported_group`. Each `label_replace` below takes that back.
 groups:
   - name: leasehold
     rules:
+      - record: leasehold:shard_leader
+        expr: label_replace(leasehold_shard_leader, "shard", "$1", "exported_shard", "(.+)")
+
+      - record: leasehold:shard_stuck
+        expr: label_replace(leasehold_shard_stuck, "shard", "$1", "exported_shard", "(.+)")
+
+      # Every node reports the problems of the whole cluster.
+      - record: leasehold:problem
+        expr: |
+          max by (job, kind, nodes) (label_replace(
+            label_replace(leasehold_problem, "kind", "$1", "exported_kind", "(.+)"),
+            "nodes", "$1", "exported_nodes", "(.+)"
+          ))
+
       - alert: LeaseholdNodeDown
         expr: up{job=~"leasehold.*"} == 0
         for: 1m
@@ -21,16 +38,17 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has more members than targets: a pod is gone, or Prometheus does not know a node"
 
+      # With service discovery, a node that is gone has no `up`. So Prometheus remembers each cluster for a day.
       - alert: LeaseholdNoMajority
         expr: |
-          max by (job, shard) (leasehold_shard_leader) == 0
-            or max by (job, shard) (leasehold_shard_stuck unless leasehold_shard_leader > 0) > 0
-            or sum by (job) (up{job=~"leasehold.*"}) == 0
+          max by (job, shard) (leasehold:shard_leader) == 0
+            or max by (job, shard) (leasehold:shard_stuck unless leasehold:shard_leader > 0) > 0
+            or (max by (job) (max_over_time(up{job=~"leasehold.*"}[1d])) unless on (job) up == 1)
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} grants no locks: no node leads with a majority"
+          summary: "{{ $labels.job }} grants no locks: no node leads with a majority, or none is left"
 
       - alert: LeaseholdQuarantine
         expr: max by (job) (leasehold_shard_quarantine_seconds) > 0
@@ -56,12 +74,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot commit, or makes no progress"
 
-      # Every node reports the problems of the whole cluster.
       - alert: LeaseholdSick
-        expr: |
-          max by (job, kind, nodes) (
-            leasehold_problem{kind!~"zone_risk|quarantine|incomplete_reload|(older|newer|different)_.*"}
-          ) > 0
+        expr: leasehold:problem{kind!~"zone_risk|quarantine|incomplete_reload|(older|newer|different)_.*"} > 0
         for: 1m
         labels:
           severity: warning
@@ -69,10 +83,7 @@ groups:
           summary: "{{ $labels.job }} has the problem {{ $labels.kind }} at nodes {{ $labels.nodes }}"
 
       - alert: LeaseholdAccessDiffers
-        expr: |
-          max by (job, kind, nodes) (
-            leasehold_problem{kind=~"(older|newer|different)_(permissions|policy|tls_crl)"}
-          ) > 0
+        expr: leasehold:problem{kind=~"(older|newer|different)_(permissions|policy|tls_crl)"} > 0
         for: 1m
         labels:
           severity: critical
@@ -82,9 +93,7 @@ groups:
       # A rolling restart has time to end.
       - alert: LeaseholdSettingsDiffer
         expr: |
-          max by (job, kind, nodes) (
-            leasehold_problem{kind=~"incomplete_reload|(older|newer|different)_.*", kind!~".*_(permissions|policy|tls_crl)"}
-          ) > 0
+          leasehold:problem{kind=~"incomplete_reload|(older|newer|different)_.*", kind!~".*_(permissions|policy|tls_crl)"} > 0
         for: 15m
         labels:
           severity: warning
@@ -92,7 +101,10 @@ groups:
           summary: "a change of {{ $labels.job }} is unfinished: {{ $labels.kind }} at nodes {{ $labels.nodes }}"
 
       - alert: LeaseholdLeaderChanges
-        expr: max by (job, shard) (changes(leasehold_shard_term[10m])) > 4
+        expr: |
+          max by (job, shard) (
+            label_replace(changes(leasehold_shard_term[10m]), "shard", "$1", "exported_shard", "(.+)")
+          ) > 4
         labels:
           severity: warning
         annotations:
@@ -123,8 +135,11 @@ groups:
       - alert: LeaseholdExpiries
         expr: |
           clamp_max(
-            max by (job, tenant) (increase(leasehold_tenant_expired_total[15m]) > 10)
-              / max by (job, tenant) (increase(leasehold_tenant_grants_total[15m])),
+            max by (job, tenant) (
+              label_replace(increase(leasehold_tenant_expired_total[15m]) > 10, "tenant", "$1", "exported_tenant", "(.+)")
+            ) / max by (job, tenant) (
+              label_replace(increase(leasehold_tenant_grants_total[15m]), "tenant", "$1", "exported_tenant", "(.+)")
+            ),
             1
           ) > 0.1
             or on (job) max by (job) (
@@ -147,7 +162,9 @@ groups:
           summary: "{{ $value }} clients of {{ $labels.job }} wait for locks"
 
       - alert: LeaseholdConnections
-        expr: leasehold_connections{port="client"} / leasehold_connections_max > 0.8
+        expr: |
+          (leasehold_connections{port="client", exported_port=""} or leasehold_connections{exported_port="client"})
+            / leasehold_connections_max > 0.8
         for: 1m
         labels:
           severity: warning
@@ -155,7 +172,10 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the client connections that it accepts"
 
       - alert: LeaseholdFull
-        expr: max by (job, shard) (leasehold_shard_full * leasehold_shard_leads) > 0
+        expr: |
+          max by (job, shard) (
+            label_replace(leasehold_shard_full * leasehold_shard_leads, "shard", "$1", "exported_shard", "(.+)")
+          ) > 0
         for: 1m
         labels:
           severity: critical
@@ -198,13 +218,30 @@ groups:
   # For the keys of `audit-prefixes`: see docs/operate/elections.md. Only nodes that are up to date show them.
   - name: leasehold-elections
     rules:
+      - record: leasehold:audited_keys
+        expr: max by (job, prefix) (label_replace(leasehold_audited_keys, "prefix", "$1", "exported_prefix", "(.+)"))
+
+      - record: leasehold:key_holders
+        expr: |
+          max by (job, prefix, key) (label_replace(
+            label_replace(leasehold_key_holders, "key", "$1", "exported_key", "(.+)"),
+            "prefix", "$1", "exported_prefix", "(.+)"
+          ))
+
+      - record: leasehold:group_idle_partitions
+        expr: |
+          min by (job, prefix, group) (label_replace(
+            label_replace(leasehold_group_idle_partitions, "group", "$1", "exported_group", "(.+)"),
+            "prefix", "$1", "exported_prefix", "(.+)"
+          ))
+
       # A restarted node may not know a key that everybody has left, so Prometheus remembers it for a day.
       # If no node shows the prefix, nothing is known, and LeaseholdNoMajority fires instead.
       - alert: LeaseholdNoLeader
         expr: |
-          max by (job, prefix, key) (max_over_time(leasehold_key_holders[1d]))
-            and on (job, prefix) leasehold_audited_keys
-            unless on (job, key) leasehold_key_holders > 0
+          max_over_time(leasehold:key_holders[1d])
+            and on (job, prefix) leasehold:audited_keys
+            unless on (job, key) leasehold:key_holders > 0
         for: 30s
         labels:
           severity: critical
@@ -214,8 +251,8 @@ groups:
       # A standby has time to restart.
       - alert: LeaseholdNoStandby
         expr: |
-          max by (job, key) (leasehold_key_waiters) == 0
-            and max by (job, key) (leasehold_key_holders) > 0
+          max by (job, key) (label_replace(leasehold_key_waiters, "key", "$1", "exported_key", "(.+)")) == 0
+            and on (job, key) leasehold:key_holders > 0
         for: 5m
         labels:
           severity: warning
@@ -224,7 +261,10 @@ groups:
 
       # A deployment of three candidates and a switch-over make four changes.
       - alert: LeaseholdUnstableLeader
-        expr: max by (job, key) (increase(leasehold_key_grants_total[10m])) > 5.5
+        expr: |
+          max by (job, key) (
+            label_replace(increase(leasehold_key_grants_total[10m]), "key", "$1", "exported_key", "(.+)")
+          ) > 5.5
         labels:
           severity: warning
         annotations:
@@ -232,19 +272,27 @@ groups:
 
       - alert: LeaseholdIdlePartition
         expr: |
-          max by (job, prefix, group) (max_over_time(leasehold_group_idle_partitions[1d]))
-            and on (job, prefix) leasehold_audited_keys
-            unless on (job, group) leasehold_group_idle_partitions == 0
+          max_over_time(leasehold:group_idle_partitions[1d])
+            and on (job, prefix) leasehold:audited_keys
+            unless on (job, group) leasehold:group_idle_partitions == 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: "the group {{ $labels.group }} in {{ $labels.job }} has partitions without a worker"
 
-      - alert: LeaseholdUnwatchedKeys
+      # The metric outlasts the last failure by a minute, so one or two failures raise no alert.
+      - alert: LeaseholdFailingPartition
         expr: |
-          max by (job, prefix) (leasehold_audited_keys) == 0
-            or max by (job, prefix) (leasehold_audited_keys) >= 1000
+          max by (job, group) (label_replace(leasehold_group_failing_partitions, "group", "$1", "exported_group", "(.+)")) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the work of {{ $value }} partitions of the group {{ $labels.group }} in {{ $labels.job }} keeps failing"
+
+      - alert: LeaseholdUnwatchedKeys
+        expr: leasehold:audited_keys == 0 or leasehold:audited_keys >= 1000
         for: 5m
         labels:
           severity: warning

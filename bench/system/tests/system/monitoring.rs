@@ -3,6 +3,7 @@
 
 mod disk;
 mod elections;
+mod live;
 pub(crate) mod scrapes;
 mod tenants;
 

@@ -35,6 +35,17 @@ pub(crate) fn promtool(arguments: &[&str], content: &str) -> Result<String, Stri
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
+/// Returns a series as Prometheus stores it if each target has labels of its own with these names.
+fn with_colliding_labels(series: &str) -> String {
+    let instance = series.split("instance=").nth(1).and_then(|rest| rest.split('"').nth(1));
+    let instance = instance.expect("each series has one");
+    let labels = ["group", "key", "kind", "nodes", "port", "prefix", "shard", "tenant"];
+    labels.iter().fold(series.to_owned(), |series, label| {
+        let renamed = series.replace(&format!(",{label}=\""), &format!(",exported_{label}=\""));
+        renamed.replacen('{', &format!("{{{label}=\"of {instance}\","), 1)
+    })
+}
+
 /// The scrapes of a cluster, one after the other.
 #[derive(Default)]
 pub(crate) struct Scrapes {
@@ -81,13 +92,16 @@ impl Scrapes {
         values.push(if value == "NaN" { "_" } else { value }.to_owned());
     }
 
-    /// Checks whether the alerts fire after the last scrape.
+    /// Checks whether the alerts fire after the last scrape, also if the scrape job sets labels that we use.
     pub(crate) fn check(&self, alerts: &[(&str, bool)]) {
-        let series = self.series.iter().map(|(series, values)| {
-            let mut values = values.clone();
-            values.resize(self.len, "stale".to_owned());
-            json!({ "series": series, "values": values.join(" ") })
-        });
+        let series = |name: fn(&str) -> String| -> Vec<_> {
+            let of = |(series, values): (&String, &Vec<String>)| {
+                let mut values = values.clone();
+                values.resize(self.len, "stale".to_owned());
+                json!({ "series": name(series), "values": values.join(" ") })
+            };
+            self.series.iter().map(of).collect()
+        };
         let expected = alerts.iter().map(|(alert, fires)| {
             let expr =
                 format!("count(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}) > bool 0");
@@ -98,15 +112,18 @@ impl Scrapes {
                 "exp_samples": if *fires { one } else { json!([]) },
             })
         });
+        let test_of = |name: fn(&str) -> String| {
+            json!({
+                "interval": format!("{INTERVAL}s"),
+                "input_series": series(name),
+                "promql_expr_test": expected.clone().collect::<Vec<_>>(),
+            })
+        };
         let rules = documents::root().join("docs/monitoring/alerts.yml");
         let test = json!({
             "rule_files": [rules.canonicalize().expect("it is there")],
             "evaluation_interval": format!("{INTERVAL}s"),
-            "tests": [{
-                "interval": format!("{INTERVAL}s"),
-                "input_series": series.collect::<Vec<_>>(),
-                "promql_expr_test": expected.collect::<Vec<_>>(),
-            }],
+            "tests": ([str::to_owned, with_colliding_labels].map(test_of)),
         });
         // JSON is YAML, too.
         if let Err(said) = promtool(&["test", "rules"], &test.to_string()) {
