@@ -150,6 +150,9 @@ final class Driver {
         int count = Integer.parseInt(request.options.get("partitions"));
         Group group = client.group(request.options.get("key"), count);
         request.duration("progress").ifPresent(group::progressTimeout);
+        if (request.options.containsKey("independent")) {
+            group.independent();
+        }
         cancels.put(request.id, group::close);
         group.run(partition -> {
             var released = new CountDownLatch(1);

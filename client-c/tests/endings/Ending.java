@@ -16,17 +16,16 @@ final class Ending {
         Client client = Client.builder().address(arguments[0]).ttl(ttl).connect();
         var begun = new CountDownLatch(1);
         if (ending.equals("Timeout")) {
-            try (var pool = Executors.newSingleThreadExecutor()) {
-                client.request(arguments[1]).lockDelay(delay).acquire().run(lock -> {
-                    var step = pool.submit(() -> {
-                        lock.check();
-                        begun.countDown();
-                        System.out.println("working");
-                        return System.in.read();
-                    });
-                    begun.await();
-                    step.get(1, TimeUnit.MILLISECONDS);
+            try (var pool = Executors.newSingleThreadExecutor();
+                    var lock = client.request(arguments[1]).lockDelay(delay).acquire()) {
+                var step = pool.submit(() -> {
+                    lock.check();
+                    begun.countDown();
+                    System.out.println("working");
+                    return System.in.read();
                 });
+                begun.await();
+                step.get(1, TimeUnit.MILLISECONDS);
             } catch (Exception e) {
                 // The test looks at the lock.
             }

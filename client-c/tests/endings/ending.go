@@ -27,6 +27,21 @@ func main() {
 	}
 	defer client.Close()
 	begun, ended := make(chan struct{}), make(chan error)
+	if ending == "Timeout" {
+		client.Run(ctx, os.Args[2], func(ctx context.Context, _ *leasehold.Lock) error {
+			go func() {
+				ctx.Err()
+				close(begun)
+				fmt.Println("working")
+				fmt.Scanln()
+				close(ended)
+			}()
+			<-begun
+			return context.DeadlineExceeded
+		}, leasehold.LockDelay(delay))
+		<-ended
+		return
+	}
 	work := func(context.Context, *leasehold.Lock) error {
 		close(begun)
 		if ending == "Cancellation" {

@@ -19,6 +19,16 @@ int main(int, char **argv) {
         leasehold_options options = leasehold::patient();
         options.lock_delay_ms = std::stoi(argv[4]);
         try {
+            if (ending == "Timeout") {
+                leasehold::Lock lock = session.lock(argv[2], {}, options);
+                auto step = std::async(std::launch::async, [&] {
+                    (void)lock.remaining();
+                    begun.set_value();
+                    std::cout << "working" << std::endl;
+                    std::cin.get();
+                });
+                throw std::logic_error("the step has timed out");
+            }
             leasehold::Lock lock = session.lock(argv[2], {}, options);
             begun.set_value();
             std::cout << "working" << std::endl;

@@ -193,7 +193,7 @@ func (c *Client) obtain(ctx context.Context, g *gateway, r request) (*Lock, erro
 	if l.isDue(c.now()) {
 		l.renew(limited, func() bool { return true })
 	}
-	if loss, ok := l.Err().(*Error); ok {
+	if loss, ok := l.cause().(*Error); ok {
 		l.discard()
 		return nil, g.abandoned(ErrLost, "deadline", "the grant was not confirmed: "+loss.Message)
 	}

@@ -1,6 +1,10 @@
 package leasehold
 
-import "context"
+import (
+	"context"
+	"runtime"
+	"strings"
+)
 
 // lockContext checks the clock before it answers, because after a pause the caller may run before
 // Client.poll does. It exposes a standard context's channel and values, so derived contexts
@@ -14,7 +18,7 @@ type lockContext struct {
 // within returns a context that ends with ctx or with the lock.
 func (l *Lock) within(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(l.ctx, func() { cancel(l.Err()) })
+	stop := context.AfterFunc(l.ctx, func() { cancel(l.cause()) })
 	return lockContext{ctx, cancel, l}, func() {
 		stop()
 		cancel(nil)
@@ -22,13 +26,28 @@ func (l *Lock) within(ctx context.Context) (context.Context, context.CancelFunc)
 }
 
 func (c lockContext) checked() context.Context {
-	if c.lock.Remaining() == 0 {
-		c.cancel(c.lock.Err())
+	if c.lock.remaining() == 0 {
+		c.cancel(c.lock.cause())
 	}
 	return c.Context
 }
 
-func (c lockContext) Done() <-chan struct{} { return c.checked().Done() }
-func (c lockContext) Err() error            { return c.checked().Err() }
-func (c lockContext) Value(key any) any     { return c.checked().Value(key) }
-func (c lockContext) String() string        { return "context of " + c.lock.String() }
+// used notes that the calling goroutine relies on the lock, unless it learns that its work must stop.
+func (c lockContext) used() context.Context {
+	c.lock.checkers.check(func() bool { return c.checked().Err() == nil })
+	return c.Context
+}
+
+// Done is no check if a derived context calls it, as one does on a connection pool's goroutine when it is cancelled.
+func (c lockContext) Done() <-chan struct{} {
+	if !c.lock.checkers.hasCaller() {
+		if pc, _, _, _ := runtime.Caller(1); strings.HasPrefix(runtime.FuncForPC(pc).Name(), "context.") {
+			return c.checked().Done()
+		}
+	}
+	return c.used().Done()
+}
+
+func (c lockContext) Err() error        { return c.used().Err() }
+func (c lockContext) Value(key any) any { return c.checked().Value(key) }
+func (c lockContext) String() string    { return "context of " + c.lock.String() }

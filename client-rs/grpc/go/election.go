@@ -31,7 +31,7 @@ func (l *Lock) Proclaim(ctx context.Context, value []byte) error {
 	if failed && e.kind == ErrLost {
 		l.lose(e)
 	}
-	if cause, hasEnded := l.Err().(*Error); failed && hasEnded {
+	if cause, hasEnded := l.cause().(*Error); failed && hasEnded {
 		e.kind, e.Code, e.Message = cause.kind, cause.Code, cause.Message
 	}
 	return err

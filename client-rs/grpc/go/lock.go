@@ -28,7 +28,9 @@ type Lock struct {
 	releaseOnce  func() error
 	released     context.Context // cancelled when the release has ended
 	noteReleased context.CancelFunc
-	isWorking    atomic.Bool   // Run has begun its work
+	isWorking    atomic.Bool // Run has begun its work
+	isAbandoned  atomic.Bool
+	checkers     checkers
 	proclaiming  chan struct{} // full during Proclaim
 
 	riskMu sync.Mutex
@@ -53,18 +55,18 @@ func newLock(ctx context.Context, c *Client, w *want, grant *pb.Grant, sent time
 func (l *Lock) Key() string { return l.want.key }
 
 // Token returns the fencing token, which is higher than that of every earlier grant of the key.
-func (l *Lock) Token() uint64 { return l.grant().Token }
+func (l *Lock) Token() uint64 { return l.used().grant().Token }
 
 // Floor returns the lowest fencing token that a resource must still accept after it has seen this
 // lock's. It differs from Token only for shared locks and permits.
-func (l *Lock) Floor() uint64 { return l.grant().Floor }
+func (l *Lock) Floor() uint64 { return l.used().grant().Floor }
 
 // Slots returns the numbers of a semaphore's granted permits, from 0. Fence each one separately.
-func (l *Lock) Slots() []uint32 { return append([]uint32(nil), l.grant().Slots...) }
+func (l *Lock) Slots() []uint32 { return append([]uint32(nil), l.used().grant().Slots...) }
 
 // String returns the key and the fencing token.
 func (l *Lock) String() string {
-	return fmt.Sprintf("lock %q with fencing token %d", l.want.key, l.Token())
+	return fmt.Sprintf("lock %q with fencing token %d", l.want.key, l.grant().Token)
 }
 
 // GoString is like String, so that %#v reads no field that a renewal changes.
@@ -80,13 +82,23 @@ func (l *Lock) Context() context.Context { return lockContext{l.ctx, l.cancel, l
 
 // Err returns nil while the lock is valid. After that, the error matches [ErrLost], [ErrReleased]
 // or [ErrClosed].
-func (l *Lock) Err() error {
-	l.Remaining() // ends the lock if its time is up
+func (l *Lock) Err() error { return l.used().cause() }
+
+func (l *Lock) cause() error {
+	l.remaining() // ends the lock if its time is up
 	return context.Cause(l.ctx)
 }
 
 // Remaining returns how long the lock stays valid without another renewal, or 0 if it has ended.
-func (l *Lock) Remaining() time.Duration {
+func (l *Lock) Remaining() time.Duration { return l.used().remaining() }
+
+// used notes that the calling goroutine relies on the lock. The library's own goroutines never call it.
+func (l *Lock) used() *Lock {
+	l.checkers.check(func() bool { return l.ctx.Err() == nil })
+	return l
+}
+
+func (l *Lock) remaining() time.Duration {
 	now, v := l.client.now(), l.validity.Load()
 	if l.ctx.Err() != nil {
 		return 0
@@ -103,7 +115,7 @@ func (l *Lock) Remaining() time.Duration {
 
 // AtRisk reports whether the lock is still valid, but has not been renewed for half its TTL. The
 // next successful renewal ends that state.
-func (l *Lock) AtRisk() bool { return l.Remaining() > 0 && l.client.now() >= l.validity.Load().riskAt }
+func (l *Lock) AtRisk() bool { return l.remaining() > 0 && l.client.now() >= l.validity.Load().riskAt }
 
 // WhenAtRisk returns a channel that is closed as soon as the lock is at risk. After the lock has
 // recovered, call it again for the next time. A lock can also end without having been at risk, so
@@ -130,7 +142,7 @@ func (l *Lock) announceRisk() {
 
 // end ends the lock, unless it has ended before or its time is up.
 func (l *Lock) end(cause error) {
-	if l.Remaining() > 0 {
+	if l.remaining() > 0 {
 		l.cancel(cause)
 	}
 }

@@ -21,9 +21,16 @@ func (l *Lock) Release() error { return l.releaseOnce() }
 // Abandon gives the lock up after its work has failed, and may have writes in flight. The key
 // stays taken for at least the [LockDelay]. Otherwise Abandon is the same as [Lock.Release]. It does
 // nothing after a release, so defer it, and call Release when the work has succeeded.
+//
+// Another goroutine that has checked the lock or its context, or has read its token, may be in the
+// middle of a step. The lock then passes on in the background: when that goroutine has ended or its
+// next check has failed, or at the latest after the TTL. To see whether it has ended, the library
+// pauses the program for about 7 µs per goroutine, but never one that has over 5,000.
 func (l *Lock) Abandon() error {
 	abandoned := newError(ErrReleased, "not_owner", "%v was abandoned", l)
 	abandoned.interrupts = true
+	l.checkers.removeCaller()
+	l.isAbandoned.Store(true)
 	l.end(abandoned)
 	return l.Release()
 }
@@ -32,15 +39,41 @@ func (l *Lock) Abandon() error {
 func (l *Lock) release() error {
 	defer l.noteReleased()
 	l.end(newError(ErrReleased, "not_owner", "%v was released", l))
-	cause, keepUntil := l.Err().(*Error), l.minHoldEnd
+	cause := l.cause().(*Error)
+	if !l.isAbandoned.Load() || l.checkers.letGoSoon() {
+		return unlessReleased(cause, l.passOn(cause))
+	}
+	if l.client.beginTask() {
+		go l.passOnAfterCheckers(cause)
+	}
+	return unlessReleased(cause, nil)
+}
+
+// passOnAfterCheckers leaves the lock to expire if they outlast its validity or the client.
+func (l *Lock) passOnAfterCheckers(cause *Error) {
+	defer l.client.tasks.Done()
+	for pause := 20 * time.Millisecond; l.client.now() < l.validity.Load().endAt; pause += pause / 4 {
+		isOpen := sleep(l.client.open, pause)
+		if isOpen && !l.checkers.haveLetGo() {
+			continue
+		}
+		if l.checkers.letGoSoon() {
+			l.passOn(cause)
+		}
+		return
+	}
+}
+
+func (l *Lock) passOn(cause *Error) error {
+	keepUntil := l.minHoldEnd
 	if delay := l.want.lockDelay; delay > 0 && (cause.interrupts || cause.kind == ErrLost) {
 		delayEnd := l.client.now() + delay
 		if cause.kind == ErrLost || delayEnd > l.validity.Load().endAt {
-			return unlessReleased(cause, nil) // the lock expires, and the cluster applies the delay
+			return nil // the lock expires, and the cluster applies the delay
 		}
 		keepUntil = max(keepUntil, delayEnd)
 	}
-	return unlessReleased(cause, l.giveBack(keepUntil, cause.kind == ErrLost))
+	return l.giveBack(keepUntil, cause.kind == ErrLost)
 }
 
 // unlessReleased returns the cause of a lock's end, or for a release, how that went.
@@ -77,11 +110,16 @@ func (l *Lock) giveBack(at time.Duration, lost bool) error {
 }
 
 func (l *Lock) sendRelease(ctx context.Context, g *gateway, delay time.Duration, lost bool) error {
+	cause, _ := l.cause().(*Error)
+	failed := !lost && cause != nil && cause.interrupts
 	if delay <= 0 {
-		_, err := invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle, Lost: lost})
+		_, err := invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle, Lost: lost, Failed: failed})
 		return err
 	}
 	request := &pb.ReleaseLaterRequest{Handle: l.grant().Handle, Delay: durationpb.New(delay)}
+	if failed {
+		request.AbandonAfter = durationpb.New(max(l.minHoldEnd-l.client.now(), 0))
+	}
 	_, err := invoke(ctx, g, g.ReleaseLater, request)
 	return err
 }
@@ -97,7 +135,7 @@ func (l *Lock) keep() {
 		closed.interrupts = true
 		l.end(closed)
 	}
-	switch err := l.Err(); {
+	switch err := l.cause(); {
 	case errors.Is(err, ErrClosed):
 		l.awaitWork()
 	case errors.Is(err, ErrReleased):

@@ -44,7 +44,7 @@ func (l *Lock) hasProgress() bool {
 
 // tick ends the lock if its time is up, or starts a renewal if one is due.
 func (l *Lock) tick(now time.Duration) {
-	if !l.isDue(now) || l.Remaining() == 0 {
+	if !l.isDue(now) || l.remaining() == 0 {
 		return
 	}
 	l.announceRisk()

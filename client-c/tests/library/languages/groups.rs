@@ -93,10 +93,19 @@ struct Worker {
 
 impl Worker {
     fn start(driver: &Arc<Driver>, endpoints: &str, place: usize, store: Arc<Store>) -> Self {
+        Self::with(driver, endpoints, place, store, &format!("partitions={PARTITIONS}"))
+    }
+
+    fn with(
+        driver: &Arc<Driver>,
+        endpoints: &str,
+        place: usize,
+        store: Arc<Store>,
+        options: &str,
+    ) -> Self {
         let client = driver.connect(endpoints, TTL, "");
         client.gives(&["ok"]);
-        let options = format!("partitions={PARTITIONS}");
-        let membership = Arc::new(client.ask_about("join", "stream", &options));
+        let membership = Arc::new(client.ask_about("join", "stream", options));
         let worker = Arc::clone(&membership);
         let thread = thread::spawn(move || {
             let holds = std::iter::repeat_with(|| worker.ask("next"));
@@ -117,14 +126,14 @@ impl Worker {
 }
 
 /// Waits until every worker, and so every language, stores records in its share of the partitions.
-fn await_equal_shares(store: &Store, workers: usize) {
+fn await_equal_shares(store: &[Mutex<Partition>], workers: usize) {
     let since = now_ns();
     until_within(REPLY_LIMIT, "equal shares", || {
         let mut shares = vec![0; workers];
         let latest = store.iter().map(|it| it.lock().expect("sound").last);
         latest.filter(|(_, at)| *at > since).for_each(|(place, _)| shares[place] += 1);
-        let is_even = shares.iter().all(|share| *share >= PARTITIONS / workers);
-        is_even && shares.iter().sum::<usize>() == PARTITIONS
+        let is_even = shares.iter().all(|share| *share >= store.len() / workers);
+        is_even && shares.iter().sum::<usize>() == store.len()
     });
 }
 
@@ -137,7 +146,7 @@ fn workers_share_a_stream_through_faults() {
     let endpoints = cluster.endpoint_list();
     let start = |(place, driver)| Worker::start(&driver, &endpoints, place, Arc::clone(&store));
     let mut workers: Vec<Worker> = drivers.into_iter().enumerate().map(start).collect();
-    await_equal_shares(&store, workers.len());
+    await_equal_shares(&*store, workers.len());
 
     let (mut random, mut faults) = (SmallRng::seed_from_u64(scaled(1, now_ns())), 0);
     let deadline = Deadline::after(Duration::from_secs(scaled(0, 300)));
@@ -167,18 +176,69 @@ fn workers_share_a_stream_through_faults() {
         sleep(Duration::from_millis(random.random_range(0..1_000)));
         faults += 1;
     }
-    await_equal_shares(&store, workers.len());
+    await_equal_shares(&*store, workers.len());
     workers.into_iter().for_each(Worker::kill);
 
+    let holds = count_holds(&store);
+    println!("{faults} faults, {holds} holds");
+    assert!(holds > PARTITIONS, "no partition has moved");
+}
+
+#[test]
+#[ignore = "external"]
+fn a_group_grows_in_a_rolling_deployment_through_crashes() {
+    let drivers: Vec<_> = LANGUAGES.into_iter().filter_map(Driver::start).collect();
+    let mut cluster = Cluster::start(Spec::with_default_timings()).unwrap();
+    let store: Arc<Store> = Arc::new(std::array::from_fn(|_| Mutex::default()));
+    let (endpoints, len) = (cluster.endpoint_list(), drivers.len());
+    let start = |driver: &Arc<Driver>, place, options| {
+        Worker::with(driver, &endpoints, place, Arc::clone(&store), options)
+    };
+    let old =
+        drivers.iter().enumerate().map(|(place, driver)| start(driver, place, "partitions=12"));
+    let (mut old, mut new) = (old.collect::<Vec<_>>(), Vec::new());
+    await_equal_shares(&store[..12], len);
+    let last = old.pop().unwrap();
+    for (place, worker) in old.into_iter().enumerate() {
+        let language = worker.membership.driver.language;
+        if place == 0 {
+            let leader = cluster.wait_leader(0, PATIENCE).unwrap();
+            cluster.kill(leader).unwrap();
+        } else {
+            worker.membership.ask("cancel").reply();
+            worker.membership.gives(&["ok"]);
+        }
+        worker.kill();
+        new.push(start(&Driver::start(language).unwrap(), place, "partitions=16 independent=1"));
+        await_equal_shares(&store[..12], len);
+    }
+    assert!(
+        store[12..].iter().all(|it| it.lock().unwrap().valid.is_empty()),
+        "it has grown too early"
+    );
+
+    // Only the partitions of the last old worker move.
+    let (before, language) = (count_holds(&store), last.membership.driver.language);
+    last.kill();
+    await_equal_shares(&store[..16], len - 1);
+    assert_eq!(count_holds(&store) - before, 12 / len + 4);
+    new.push(start(&Driver::start(language).unwrap(), len - 1, "partitions=16 independent=1"));
+    await_equal_shares(&store[..16], len);
+    assert_eq!(count_holds(&store) - before, 12 / len + 4 + 16 / len);
+    new.into_iter().for_each(Worker::kill);
+    count_holds(&store);
+}
+
+/// Also checks that each record is stored once, and that no partition has had two owners.
+fn count_holds(store: &Store) -> usize {
     let mut holds = 0;
     for (number, partition) in store.iter().enumerate() {
-        let Partition { records, valid, .. } = &*partition.lock().unwrap();
+        let Partition { records, valid, .. } = &*partition.lock().expect("sound");
         assert!(records.iter().copied().eq(0..records.len()), "partition {number}: {records:?}");
         // In the order of the tokens, so this also shows that they rise.
         let times = valid.values().flat_map(|(from, until)| [from, until]);
         assert!(times.is_sorted(), "partition {number} had two owners: {valid:?}");
         holds += valid.len();
     }
-    println!("{faults} faults, {holds} holds");
-    assert!(holds > PARTITIONS, "no partition has moved");
+    holds
 }

@@ -15,7 +15,9 @@ use std::thread::{self, sleep};
 use std::time::Duration;
 
 use leasehold::blocking::Client;
+use leasehold_harness::bare::until;
 use leasehold_harness::clock::now_ns;
+use leasehold_harness::command::Printed as _;
 use leasehold_harness::languages::{go, java};
 use leasehold_harness::process::{Process, binary, tool};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -46,7 +48,7 @@ enum Then {
     Free,
     /// The lock-delay.
     Delayed,
-    /// The client cannot tell its program's threads apart, or stops them.
+    /// The program says itself when its work has ended, or the client stops it.
     Absent,
 }
 
@@ -57,7 +59,7 @@ const TABLE: [(Ending, [Then; CLIENTS.len()]); 8] = [
     (Ending::Return,          [F, F, F, F, F, F, F, F]),
     (Ending::Error,           [D, F, D, D, D, D, D, D]),
     (Ending::Cancellation,    [D, D, D, D, D, D, D, D]),
-    (Ending::Timeout,         [D, X, X, D, D, X, X, X]),
+    (Ending::Timeout,         [D, X, D, D, D, D, X, X]),
     (Ending::SignalToProcess, [D, D, D, D, D, D, F, F]),
     (Ending::SignalToGroup,   [D, D, D, D, D, D, F, F]),
     (Ending::Close,           [D, D, D, D, D, D, F, F]),
@@ -178,5 +180,43 @@ fn a_lock_passes_on_only_after_its_work_has_stopped() {
         }
         cells.into_iter().filter_map(|cell| cell.join().expect("no panic")).collect()
     });
+    assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+#[ignore = "external"]
+fn only_a_success_reads_as_released() {
+    let programs = CLIENTS.map(program);
+    let servers = Servers::start(one_node().flag("record-prefixes", "*"));
+    let cluster = &servers.cluster;
+    let mut faults = Vec::new();
+    for ((ending, row), delay) in TABLE[..3].iter().flat_map(|row| [(row, "0"), (row, "100")]) {
+        let cells = CLIENTS.iter().zip(&programs).zip(row);
+        let cells =
+            cells.filter_map(|((client, program), then)| Some((client, program.as_ref()?(), then)));
+        let started = cells.map(|(client, mut program, then)| {
+            let key = format!("{client}/{ending:?}/{delay}");
+            let language = if *client == "Go" { Language::Go } else { Language::Rust };
+            program.arg(servers.addresses(language)).args([
+                &key,
+                "60000",
+                delay,
+                &format!("{ending:?}"),
+            ]);
+            program.stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0);
+            let mut process = Process::spawn(program).expect("it starts");
+            writeln!(process.child().stdin.as_ref().expect("piped")).expect("it runs");
+            (key, then, process)
+        });
+        for (key, then, _process) in started.collect::<Vec<_>>() {
+            let is_end = |line: &&str| line.contains(&format!(r#""event":"ended","key":"{key}""#));
+            until(&key, || cluster.log(1).lines().any(|line| is_end(&line)));
+            let line = cluster.log(1).lines().find(is_end).expect("it was there").to_owned();
+            let is_loss = cluster.cli(&["history", "--losses", &key]).text().contains("abandoned");
+            if [line.contains("abandoned"), is_loss] != [*then == Then::Delayed; 2] {
+                faults.push(format!("a loss: {is_loss}; {line}"));
+            }
+        }
+    }
     assert!(faults.is_empty(), "{faults:#?}");
 }

@@ -20,7 +20,7 @@
     F(remaining_ns) F(progress) F(token) F(floor) F(wanted) F(begin_release) \
     F(begin_set_value) F(begin_grant_of) F(begin_get) F(begin_list) F(await_call) F(call_end) \
     F(begin_join) F(restart) F(leave) F(observe) F(watch_prefix) F(watch_end) \
-    F(dispatch) F(strerror) F(place_thread) F(outlast_close)
+    F(dispatch) F(strerror) F(place_thread) F(outlast_close) F(note_failure)
 
 /* The functions of libleasehold, with the types that its header declares. */
 #define DECLARE(name) __typeof__(leasehold_##name) *name;
@@ -187,6 +187,7 @@ METHOD(jint, release, jlong lock, jlong timeout_ms) {
     return c.release(HANDLE(lock, lock), timeout_ms, NULL);
 }
 
+METHOD(void, noteFailure, jlong lock) { c.note_failure(HANDLE(lock, lock)); }
 METHOD(jint, abandon, jlong lock) { return c.abandon(HANDLE(lock, lock), NULL); }
 METHOD(jlong, remainingNanos, jlong lock) { return c.remaining_ns(HANDLE(lock, lock)); }
 METHOD(void, outlastClose, jlong lock) { c.outlast_close(HANDLE(lock, lock)); }
@@ -249,13 +250,14 @@ METHOD(jcharArray, readSlots, jlong answer) {
 /* ---- Groups --------------------------------------------------------------------------------- */
 
 METHOD(jlong, join, jlong client, jbyteArray key, jint partitions, jlong ttl_ms, jlong grace_ms,
-       jlong lock_delay_ms, jlong progress_timeout_ms, jlong receiver) {
+       jlong lock_delay_ms, jlong progress_timeout_ms, jboolean independent, jlong receiver) {
     TEXT(name, key);
     leasehold_options options = {
         .size = sizeof options,
         .lock_delay_ms = lock_delay_ms,
         .user = USER(receiver),
         .progress_timeout_ms = progress_timeout_ms,
+        .independent = independent,
     };
     leasehold_group group = {0};
     leasehold_error error;
@@ -432,6 +434,7 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(lossCode, "(J)I"),
     ENTRY(release, "(JJ)I"),
     ENTRY(abandon, "(J)I"),
+    ENTRY(noteFailure, "(J)V"),
     ENTRY(remainingNanos, "(J)J"),
     ENTRY(outlastClose, "(J)V"),
     ENTRY(progress, "(J)V"),
@@ -452,7 +455,7 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(list, "(J[BLjava/lang/Object;)V"),
     ENTRY(setValue, "(J[B[B)V"),
     ENTRY(slots, "(J[B)[C"),
-    ENTRY(join, "(J[BIJJJJJ)J"),
+    ENTRY(join, "(J[BIJJJJZJ)J"),
     ENTRY(restart, "(J)I"),
     ENTRY(leave, "(J)I"),
     ENTRY(observe, "(J[BJ)J"),

@@ -36,6 +36,7 @@ public final class Group implements AutoCloseable {
     private long graceMillis;
     private long lockDelayMillis;
     private long progressTimeoutMillis;
+    private boolean isIndependent;
     private BiConsumer<? super Partition, ? super Exception> onError;
     private volatile long handle;
     private volatile boolean isLeaving;
@@ -83,6 +84,17 @@ public final class Group implements AutoCloseable {
      */
     public Group progressTimeout(Duration timeout) {
         progressTimeoutMillis = Arguments.millis("timeout", timeout);
+        return this;
+    }
+
+    /**
+     * Declares that the work of a partition does not depend on their number, as in a Kafka topic. This
+     * worker may then state more partitions than the group has. They start once all workers do.
+     *
+     * @return this worker
+     */
+    public Group independent() {
+        isIndependent = true;
         return this;
     }
 
@@ -167,7 +179,7 @@ public final class Group implements AutoCloseable {
             client.dispatcher.add(id, event -> receive(event, work, loader));
             if (!isLeaving) {
                 handle = Native.join(client.handle, Text.encode(name), count, client.ttlMillis,
-                        graceMillis, lockDelayMillis, progressTimeoutMillis, id.value);
+                        graceMillis, lockDelayMillis, progressTimeoutMillis, isIndependent, id.value);
             }
         } finally {
             if (handle == 0) {

@@ -219,28 +219,29 @@ public final class Lock extends Hold implements AutoCloseable {
 
     /**
      * Like {@link #release}, but with the {@linkplain LockRequest#lockDelay lock-delay} if there is one,
-     * because try-with-resources closes a lock after an exception too. It then does not wait.
+     * because the work may have failed. It then does not wait. If an exception passes through try-with-resources or
+     * {@code finally}, that is a failure, as after {@link #abandon}.
      *
      * @throws LockLostException if the lock had been lost, so that somebody else may have held it
      */
     @Override
     public void close() {
-        if (needsLockDelay()) {
-            abandon();
-        }
+        judgeClose();
         release();
     }
 
     /** {@return a future for {@link #close}} See {@link #releaseAsync}. */
     public CompletableFuture<Void> closeAsync() {
-        if (needsLockDelay()) {
-            abandon();
-        }
+        judgeClose();
         return releaseAsync();
     }
 
-    private boolean needsLockDelay() {
-        return hasLockDelay && isValid();
+    private void judgeClose() {
+        if (isValid() && hasLockDelay) {
+            abandon();
+        } else if (isValid() && Unwinding.isUnderWay()) {
+            abandonIfNeeded(null);
+        }
     }
 
     /**
@@ -359,6 +360,8 @@ public final class Lock extends Hold implements AutoCloseable {
     void abandonIfNeeded(Throwable failure) {
         if (isLost() || hasLockDelay || wasCutShort(failure) || checkers.hasAnyInStep()) {
             abandon();
+        } else {
+            Native.noteFailure(handle);
         }
     }
 

@@ -45,6 +45,8 @@ final class Native {
 
     static native int abandon(long lock);
 
+    static native void noteFailure(long lock);
+
     static native long remainingNanos(long lock);
 
     static native void outlastClose(long lock);
@@ -82,7 +84,7 @@ final class Native {
     static native void readKeys(long answer, Object listing);
 
     static native long join(long client, byte[] name, int partitions, long ttl, long grace,
-            long lockDelay, long progressTimeout, long receiver);
+            long lockDelay, long progressTimeout, boolean isIndependent, long receiver);
 
     static native int restart(long partition);
 

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.io.IOException;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
@@ -73,6 +74,74 @@ final class EndingTest extends Fixture {
             mayEnd.countDown();
             assertFreed(key);
         }
+    }
+
+    /** Starts a thread that checks the lock, and then looks busy until the step may end. */
+    private void beginStep(Lock lock) throws InterruptedException {
+        var checked = new CountDownLatch(1);
+        Threads.daemon("worker", () -> {
+            lock.check();
+            checked.countDown();
+            step();
+        }).start();
+        checked.await();
+    }
+
+    private record Wrapper(Lock lock) implements AutoCloseable {
+        @Override
+        public void close() {
+            lock.close();
+        }
+    }
+
+    @Test
+    void anExceptionThatClosesTheLockKeepsTheKeyUnderAThread() throws Exception {
+        assertThrows(IOException.class, () -> {
+            try (Lock lock = client.lock(key + "/resource")) {
+                beginStep(lock);
+                throw new IOException();
+            }
+        });
+        assertThrows(IOException.class, () -> {
+            try (var wrapper = new Wrapper(client.lock(key + "/wrapper"))) {
+                beginStep(wrapper.lock());
+                throw new IOException();
+            }
+        });
+        assertThrows(IOException.class, () -> {
+            Lock lock = client.lock(key + "/finally");
+            try {
+                beginStep(lock);
+                throw new IOException();
+            } finally {
+                lock.close();
+            }
+        });
+        var names = List.of(key + "/resource", key + "/wrapper", key + "/finally");
+        names.forEach(this::assertKept);
+        mayEnd.countDown();
+        for (String name : names) {
+            assertFreed(name);
+        }
+    }
+
+    @Test
+    void aBlockThatSucceedsFreesTheKeyBesideABusyThread() throws Exception {
+        for (int round = 0; round < 2; round++) {
+            try (Lock lock = client.lock(key)) {
+                beginStep(lock);
+            }
+            other.request(key).timeout(Duration.ZERO).acquire().release();
+        }
+        try {
+            throw new IOException();
+        } catch (IOException e) {
+            try (var wrapper = new Wrapper(client.lock(key))) {
+                beginStep(wrapper.lock());
+            }
+        }
+        other.request(key).timeout(Duration.ZERO).acquire().release();
+        mayEnd.countDown();
     }
 
     @Test
