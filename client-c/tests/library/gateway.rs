@@ -1,4 +1,4 @@
-//! The example `gateway.c`: two gateways and an exchange. One leader after the other is frozen,
+//! The examples `gateway.c` and `standby.cpp`: two gateways and an exchange. One leader after the other is frozen,
 //! asked to end, and killed.
 
 mod health;
@@ -6,16 +6,18 @@ mod week;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{POLL, Process, beside_others};
 use rustix::process::Signal;
 
-use crate::support::{Build, PATIENCE, build, command, package_dir};
+use crate::support::{Build, PATIENCE, build, command, is_installed, package_dir};
 
 /// How many orders a leader sends before something happens to it.
 const ORDERS: usize = 20;
@@ -97,12 +99,23 @@ fn next_leader(exchange: &Mutex<Exchange>, old: u64) -> u64 {
 
 #[test]
 fn gateways_take_over_without_a_gap() {
-    let program = build(&package_dir().join("examples/gateway.c"), Build::CShared);
+    take_turns(&build(&package_dir().join("examples/gateway.c"), Build::CShared));
+}
+
+#[test]
+#[ignore = "external"]
+fn event_loops_in_cpp_take_over_without_a_gap() {
+    if is_installed("g++") {
+        take_turns(&build(&package_dir().join("examples/standby.cpp"), Build::CppStatic));
+    }
+}
+
+fn take_turns(program: &Path) {
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     let (addr, exchange) = open_exchange();
     let start = |name: &str| {
-        let mut command = command(&program);
+        let mut command = command(program);
         command.arg(cluster.endpoint_list()).arg(addr.port().to_string()).arg(name);
         command.stdout(Stdio::null());
         Process::spawn(command).expect("it starts")
@@ -127,10 +140,17 @@ fn gateways_take_over_without_a_gap() {
     assert!(second.wait(Duration::from_secs(30)).expect("it ends").success());
     let leads_third = next_leader(&exchange, leads_second);
 
-    // Killed.
+    // A switch-over, and back.
     let _third = start("third");
+    let leads_last = ["third", "first"].into_iter().fold(leads_third, |old, name| {
+        let request = ["request-release", "gateways/eu", "--wait", "--to", name];
+        until("it stands by", || cluster.cli(&request).status.success());
+        next_leader(&exchange, old)
+    });
+
+    // Killed.
     first.kill().expect("it runs");
-    next_leader(&exchange, leads_third);
+    next_leader(&exchange, leads_last);
 
     let exchange = exchange.lock().expect("no order was wrong");
     assert!(exchange.accepted.is_sorted(), "an order of an old leader was accepted");

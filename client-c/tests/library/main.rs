@@ -4,6 +4,7 @@
 mod abi;
 mod accounts;
 mod compat;
+mod consumer;
 mod documents;
 mod gateway;
 mod guest;
