@@ -4,7 +4,7 @@
 //     ./standby CLUSTER-ADDRESS EXCHANGE-PORT NAME
 //
 // Start any number of these. One leads, and sends orders to exchange.py, which refuses an old fencing token.
-// It hands over after SIGTERM, or after `leasehold request-release gateways/eu --to NAME --wait`.
+// It hands over after SIGTERM, or after `leasehold request-release gateways/eu --to NAME --reason TEXT --wait`.
 #include <leasehold.hpp>
 
 #include <arpa/inet.h>

@@ -31,7 +31,7 @@ fn asyncio_workers_store_each_record_once() {
         Process::spawn(python).unwrap()
     };
     let count = |query: &str| -> u64 {
-        let script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1], 30).execute(sys.argv[2]).fetchone())";
+        let script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1], timeout=30).execute(sys.argv[2]).fetchone())";
         let output = run(Command::new("python3").args(["-c", script]).arg(&database).arg(query));
         String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
     };

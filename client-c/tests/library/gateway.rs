@@ -143,7 +143,7 @@ fn take_turns(program: &Path) {
     // A switch-over, and back.
     let _third = start("third");
     let leads_last = ["third", "first"].into_iter().fold(leads_third, |old, name| {
-        let request = ["request-release", "gateways/eu", "--wait", "--to", name];
+        let request = ["request-release", "gateways/eu", "--reason=test", "--wait", "--to", name];
         until("it stands by", || cluster.cli(&request).status.success());
         next_leader(&exchange, old)
     });

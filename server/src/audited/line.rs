@@ -84,8 +84,11 @@ impl Line {
 
     pub(super) fn of_end(hold: &EndedHold, ending: Option<&Ending>) -> Self {
         let (reason, order) = match &hold.reason {
-            EndReason::Released if hold.unfinished == Some(Unfinished::Failed) => (ABANDONED, None),
-            EndReason::Released => ("released", None),
+            EndReason::Released => match hold.unfinished {
+                Some(Unfinished::Failed) => (ABANDONED, None),
+                Some(Unfinished::Dropped) => ("dropped", None),
+                None => ("released", None),
+            },
             EndReason::LeaseExpired => ("lease_expired", None),
             EndReason::SessionClosed => ("session_closed", None),
             EndReason::Upgraded => ("upgraded", None),
@@ -102,8 +105,6 @@ impl Line {
             }
             _ => None,
         });
-        let is_dropped = reason == "released" && hold.unfinished == Some(Unfinished::Dropped);
-        let cause = cause.or_else(|| is_dropped.then(|| "dropped".to_owned()));
         let line = Self::new("ended", hold.token).with_hold(hold.mode, hold.since_ms);
         Self { reason: Some(reason), cause, order, ..line }
     }

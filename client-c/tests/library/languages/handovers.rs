@@ -213,7 +213,10 @@ fn only_a_success_reads_as_released() {
             until(&key, || cluster.log(1).lines().any(|line| is_end(&line)));
             let line = cluster.log(1).lines().find(is_end).expect("it was there").to_owned();
             let is_loss = cluster.cli(&["history", "--losses", &key]).text().contains("abandoned");
-            if [line.contains("abandoned"), is_loss] != [*then == Then::Delayed; 2] {
+            // Rust's program drops its guard after an error.
+            let (has_failed, is_dropped) = (*then == Then::Delayed, key == "Rust/Error/0");
+            let word = if is_dropped { "dropped" } else { "abandoned" };
+            if line.contains(word) != has_failed || is_loss != (has_failed && !is_dropped) {
                 faults.push(format!("a loss: {is_loss}; {line}"));
             }
         }

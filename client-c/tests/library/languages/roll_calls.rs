@@ -21,7 +21,7 @@ use crate::support::{Build, build, command, is_installed, package_dir};
 /// Returns whether the holder was asked to release.
 fn switch_over(cluster: &Cluster, key: &str) -> bool {
     let mut command = cluster.command_line().expect("it is built");
-    let output = command.args(["request-release", key, "--to", "standby"]).run();
+    let output = command.args(["request-release", key, "--to=standby", "--reason=test"]).run();
     assert!(
         output.status.success() || output.text().contains("successor_silent"),
         "{}",

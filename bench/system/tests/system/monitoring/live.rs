@@ -128,7 +128,7 @@ fn slow_prometheus_fires_in_the_faults_and_not_in_planned_work() {
     cluster
         .command_line()
         .unwrap()
-        .args(["request-release", "app/leader", "--to=host-c", "--wait"])
+        .args(["request-release", "app/leader", "--to=host-c", "--reason=test", "--wait"])
         .succeeds();
     let _new = old.map(|old| {
         stop(old);

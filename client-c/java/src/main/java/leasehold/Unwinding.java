@@ -108,9 +108,14 @@ final class Unwinding {
                 case ThrowInstruction _ -> {
                     return true;
                 }
-                case BranchInstruction jump when jump.opcode() == Opcode.GOTO
-                        && code.labelToBci(jump.target()) > offset -> offset = code.labelToBci(jump.target());
-                case BranchInstruction _, ReturnInstruction _ -> {
+                case BranchInstruction jump -> {
+                    int target = code.labelToBci(jump.target());
+                    if (jump.opcode() != Opcode.GOTO || target <= offset) {
+                        return false;
+                    }
+                    offset = target;
+                }
+                case ReturnInstruction _ -> {
                     return false;
                 }
                 default -> offset += instruction.sizeInBytes();
