@@ -248,7 +248,9 @@ fn a_gap_neither_hides_a_holder_nor_prolongs_one() {
 }
 
 fn lead(cluster: &Cluster, label: &str) -> Pipe {
-    let mut pipe = Pipe::with_options(cluster, &[1], &["--ttl", "10m", "--label", label]);
+    let mut command = cluster.command_line().expect("it is built");
+    command.args(["pipe", "--ttl", "10m", "--label", label]);
+    let mut pipe = Pipe::spawn(command);
     pipe.done(json!({ "op": "acquire", "key": KEY }));
     pipe
 }
