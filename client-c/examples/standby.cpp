@@ -27,6 +27,7 @@ using Clock = std::chrono::steady_clock;
 constexpr auto ttl = 2s;                  // how fast a frozen leader is replaced
 constexpr auto progress_timeout = 1500ms; // a leader that finishes no order for so long is stuck
 constexpr auto order_time = 10ms;         // an order is on its way within this time, or is not sent
+constexpr auto order_every = 1ms;         // stands for your source of orders
 constexpr auto lock_delay = 20ms;         // an order that is on its way arrives within this time
 constexpr auto answer_time = 1s;          // an exchange that is silent for so long is gone
 
@@ -122,6 +123,8 @@ public:
             std::println("{} has released token {}", name_, term_->token);
             return campaign();
         }
+        if (Clock::now() < term_->next_order_at) return;
+        term_->next_order_at = Clock::now() + order_every;
         const bool is_logged_on = std::exchange(term_->has_asked, true);
         exchange_.ask(is_logged_on ? std::format("order {} {}\n", term_->token, term_->next_order++)
                                    : std::format("logon {}\n", term_->token));
@@ -131,6 +134,7 @@ private:
     struct Term {
         uint64_t token = 0;
         uint64_t next_order = 0;
+        Clock::time_point next_order_at{};
         bool has_asked = false;
         bool must_end = false;
     };
@@ -176,7 +180,7 @@ void run(const std::string &address, uint16_t port, const std::string &name) {
     std::array<pollfd, 3> sources{{{signals, POLLIN, 0}, {client.fd(), POLLIN, 0}, {exchange.fd(), POLLIN, 0}}};
     bool is_stopping = false;
     while (!is_stopping || gateway.is_leading()) {
-        if (poll(sources.data(), sources.size(), 100) < 0 && errno != EINTR) checked(-1, "poll");
+        if (poll(sources.data(), sources.size(), gateway.is_leading() ? 1 : 100) < 0 && errno != EINTR) checked(-1, "poll");
         if (sources[0].revents != 0) {
             is_stopping = true;
             sources[0].fd = -1;

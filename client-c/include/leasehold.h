@@ -349,8 +349,9 @@ int leasehold_release(leasehold_lock lock, int64_t timeout_ms, leasehold_error *
 int leasehold_abandon(leasehold_lock lock, leasehold_error *error);
 
 /* Makes the coming release count like leasehold_abandon, if you want to wait for its confirmation.
- * That can take as long as the lock-delay. For a lock that is not held this does nothing. */
-void leasehold_note_failure(leasehold_lock lock);
+ * That can take as long as the lock-delay. Unless `is_certain`, the work only may have failed, and the
+ * record calls its end `dropped`. For a lock that is not held this does nothing. */
+void leasehold_note_failure(leasehold_lock lock, bool is_certain);
 
 /* Returns for how many nanoseconds the lock is still yours if it is not renewed again, or 0 if it
  * is not. Call it before each action that the lock protects, and act only if the time is enough.

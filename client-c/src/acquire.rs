@@ -128,8 +128,13 @@ extern "C" fn leasehold_abandon(lock: Handle<Lock>, error: *mut ErrorReport) -> 
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn leasehold_note_failure(lock: Handle<Lock>) {
-    read(lock, |_, hold| hold.monitor.note_failure());
+extern "C" fn leasehold_note_failure(lock: Handle<Lock>, is_certain: bool) {
+    read(
+        lock,
+        |_, hold| {
+            if is_certain { hold.monitor.note_failure() } else { hold.monitor.note_drop() }
+        },
+    );
 }
 
 #[unsafe(no_mangle)]

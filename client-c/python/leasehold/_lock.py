@@ -361,7 +361,7 @@ class Lock(_library.HasHandle):
             finally:
                 self.abandon()
         else:
-            _library.note_failure(self._handle)
+            _library.note_failure(self._handle, True)
         return self._is_abandoned
 
     @contextlib.contextmanager

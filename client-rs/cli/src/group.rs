@@ -58,7 +58,7 @@ enum Action {
 struct RunArgs {
     /// Name of the group
     name: String,
-    /// Number of partitions, 1 to 1024; all workers must give the same number
+    /// Number of partitions, 1 to 1024; the same for all workers, unless they have --independent
     #[arg(long, value_name = "N")]
     partitions: u32,
     /// A partition's work does not depend on their number, so --partitions may rise in a rolling deployment
@@ -235,9 +235,7 @@ fn show(name: &str, status: &GroupStatus) -> Result<(), CliError> {
         say(&format!("failing on {label}: {}", ranges(failing)))?;
     }
     if let Some(count) = status.growing_to {
-        say(&format!(
-            "grows to {count} partitions once all workers state that, and all nodes run 0.12.0"
-        ))?;
+        say(&format!("grows to {count} partitions once all workers state that"))?;
     }
     match status.standbys {
         0 => Ok(()),

@@ -2,19 +2,19 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use chrono::{DateTime, SecondsFormat};
 use encoding_rs_io::DecodeReaderBytes;
-use flate2::read::MultiGzDecoder;
+use flate2::bufread::MultiGzDecoder;
 use leasehold_record::{Answer, Doubt, Hold, Reader};
 use serde_json::{Map, Value, json};
 
 use super::exit::{CliError, NOBODY, UNKNOWN};
 use super::options::Options;
-use super::say;
 use super::times::instant_ms;
+use super::{hint, say};
 
 const HELP: &str =
     "Exit codes: 0 if the key was held, 1 if nobody held it, and 124 if the logs prove neither.
@@ -50,11 +50,20 @@ pub(super) fn run(options: &Options, args: &Args) -> Result<ExitCode, CliError> 
         read(&mut reader, &mut io::stdin().lock()).map_err(CliError::Io)?;
     }
     for path in &args.logs {
-        read_file(&mut reader, path)
-            .map_err(|error| CliError::Usage(format!("{}: {error}", path.display())))?;
+        let has_record =
+            File::open(path).and_then(|file| read(&mut reader, &mut BufReader::new(file)));
+        if !has_record.map_err(|error| CliError::Usage(format!("{}: {error}", path.display())))? {
+            hint(&format!(
+                "leasehold: {} has no line of a record, as plain text or gzip",
+                path.display()
+            ));
+        }
     }
     let answer = reader.answer();
     if options.json { say(&object(&answer).to_string()) } else { show(args, &answer) }?;
+    if answer == Answer::Nobody && !reader.has_named_key() && !options.json {
+        hint("no line of these logs names that key");
+    }
     Ok(ExitCode::from(match answer {
         Answer::Held(_) => 0,
         Answer::Nobody => NOBODY,
@@ -62,20 +71,16 @@ pub(super) fn run(options: &Options, args: &Args) -> Result<ExitCode, CliError> 
     }))
 }
 
-fn read_file(reader: &mut Reader, path: &Path) -> io::Result<()> {
-    let mut file = File::open(path)?;
-    if path.extension().is_some_and(|extension| extension == "gz") {
-        read(reader, &mut MultiGzDecoder::new(file))
-    } else {
-        read(reader, &mut file)
+/// Returns whether the log has a line of a record.
+fn read(reader: &mut Reader, log: &mut dyn BufRead) -> io::Result<bool> {
+    let is_gzip = log.fill_buf()?.starts_with(&[0x1f, 0x8b]);
+    let bytes: Box<dyn Read> =
+        if is_gzip { Box::new(MultiGzDecoder::new(log)) } else { Box::new(log) };
+    let mut has_record = false;
+    for line in BufReader::new(DecodeReaderBytes::new(bytes)).split(b'\n') {
+        has_record |= reader.read(&String::from_utf8_lossy(&line?));
     }
-}
-
-fn read(reader: &mut Reader, log: &mut dyn Read) -> io::Result<()> {
-    for line in BufReader::new(DecodeReaderBytes::new(log)).split(b'\n') {
-        reader.read(&String::from_utf8_lossy(&line?));
-    }
-    Ok(())
+    Ok(has_record)
 }
 
 fn object(answer: &Answer) -> Value {
@@ -158,6 +163,7 @@ fn reason(doubt: &Doubt) -> String {
             time(after),
             time(before)
         ),
+        Doubt::Closed => "the cluster was closed or in quarantine, so a holder from its predecessor may still have worked".to_owned(),
         Doubt::Contradiction => {
             "that moment occurs twice with different holders, because clocks or disks were set back".to_owned()
         }

@@ -37,7 +37,6 @@ func TestFailureKeepsTheKeyUntilOtherGoroutinesHaveEnded(t *testing.T) {
 		"token":     func(_ context.Context, l *Lock) { l.Token() },
 		"remaining": func(_ context.Context, l *Lock) { l.Remaining() },
 		"context":   func(ctx context.Context, _ *Lock) { ctx.Err() },
-		"done":      func(_ context.Context, l *Lock) { l.Context().Done() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f, mayEnd := newFake(t, 1), make(chan struct{})
@@ -105,8 +104,11 @@ func TestFailureFreesTheKeyOfACorrectProgram(t *testing.T) {
 		"a goroutine that never checks": func(t *testing.T, _ context.Context, _ *Lock) {
 			stepAfter(func() {}, t.Context().Done(), func() {})
 		},
-		"more goroutines than are kept": func(_ *testing.T, _ context.Context, l *Lock) {
-			for range pruneAtMin / 50 {
+		"a driver's watcher, as in MySQL's": func(t *testing.T, ctx context.Context, _ *Lock) {
+			stepAfter(func() { ctx.Done() }, t.Context().Done(), func() {})
+		},
+		"thousands of goroutines": func(_ *testing.T, _ context.Context, l *Lock) {
+			for range 80 {
 				var group sync.WaitGroup
 				for range 100 {
 					group.Go(func() { l.Token() })
@@ -126,16 +128,20 @@ func TestFailureFreesTheKeyOfACorrectProgram(t *testing.T) {
 	}
 }
 
-func TestOldCheckersAreForgottenOnlyAmongMany(t *testing.T) {
+func TestCheckersThatHaveEndedAreForgotten(t *testing.T) {
 	var c checkers
-	old := time.Now().Add(-2 * longStep)
-	c.since.Store(int64(-1), old)
-	for range pruneAtMin {
-		_, isKept := c.since.Load(int64(-1))
-		Equal(t, isKept, true)
-		<-Async(func() bool { c.check(func() bool { return true }); return true })
+	check := func() goroutine {
+		c.check(func() bool { return true })
+		return currentGoroutine()
 	}
-	_, isKept := c.since.Load(int64(-1))
-	Equal(t, isKept, false)
-	Equal(t, c.pruneAt.Load(), pruneAtMin)
+	own := check()
+	for range 3 * pruneAtMin {
+		Eventually(t, (<-Async(check)).hasEnded)
+	}
+	count := 0
+	for range c.all.Range {
+		count++
+	}
+	_, isKept := c.all.Load(own)
+	Equal(t, isKept && count <= pruneAtMin+2, true)
 }

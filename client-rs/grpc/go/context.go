@@ -1,10 +1,6 @@
 package leasehold
 
-import (
-	"context"
-	"runtime"
-	"strings"
-)
+import "context"
 
 // lockContext checks the clock before it answers, because after a pause the caller may run before
 // Client.poll does. It exposes a standard context's channel and values, so derived contexts
@@ -38,16 +34,8 @@ func (c lockContext) used() context.Context {
 	return c.Context
 }
 
-// Done is no check if a derived context calls it, as one does on a connection pool's goroutine when it is cancelled.
-func (c lockContext) Done() <-chan struct{} {
-	if !c.lock.checkers.hasCaller() {
-		if pc, _, _, _ := runtime.Caller(1); strings.HasPrefix(runtime.FuncForPC(pc).Name(), "context.") {
-			return c.checked().Done()
-		}
-	}
-	return c.used().Done()
-}
-
-func (c lockContext) Err() error        { return c.used().Err() }
-func (c lockContext) Value(key any) any { return c.checked().Value(key) }
-func (c lockContext) String() string    { return "context of " + c.lock.String() }
+// Done is no check, because the long-lived goroutines of connection pools call it too.
+func (c lockContext) Done() <-chan struct{} { return c.checked().Done() }
+func (c lockContext) Err() error            { return c.used().Err() }
+func (c lockContext) Value(key any) any     { return c.checked().Value(key) }
+func (c lockContext) String() string        { return "context of " + c.lock.String() }

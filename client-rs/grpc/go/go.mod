@@ -3,7 +3,6 @@ module leasehold
 go 1.27
 
 require (
-	github.com/petermattis/goid v0.0.0-20261202000921-637b57f4e54c
 	golang.org/x/net v0.65.0
 	golang.org/x/sys v0.51.0
 	google.golang.org/grpc v1.86.0

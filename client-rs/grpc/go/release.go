@@ -22,10 +22,9 @@ func (l *Lock) Release() error { return l.releaseOnce() }
 // stays taken for at least the [LockDelay]. Otherwise Abandon is the same as [Lock.Release]. It does
 // nothing after a release, so defer it, and call Release when the work has succeeded.
 //
-// Another goroutine that has checked the lock or its context, or has read its token, may be in the
-// middle of a step. The lock then passes on in the background: when that goroutine has ended or its
-// next check has failed, or at the latest after the TTL. To see whether it has ended, the library
-// pauses the program for about 7 µs per goroutine, but never one that has over 5,000.
+// Another goroutine that has called Err on the lock or its context, or has read its token, may be in
+// the middle of a step. The lock then passes on in the background: when that goroutine has ended or
+// its next check has failed, or at the latest after the TTL.
 func (l *Lock) Abandon() error {
 	abandoned := newError(ErrReleased, "not_owner", "%v was abandoned", l)
 	abandoned.interrupts = true
@@ -52,8 +51,8 @@ func (l *Lock) release() error {
 // passOnAfterCheckers leaves the lock to expire if they outlast its validity or the client.
 func (l *Lock) passOnAfterCheckers(cause *Error) {
 	defer l.client.tasks.Done()
-	for pause := 20 * time.Millisecond; l.client.now() < l.validity.Load().endAt; pause += pause / 4 {
-		isOpen := sleep(l.client.open, pause)
+	for l.client.now() < l.validity.Load().endAt {
+		isOpen := sleep(l.client.open, 10*time.Millisecond)
 		if isOpen && !l.checkers.haveLetGo() {
 			continue
 		}
@@ -118,7 +117,8 @@ func (l *Lock) sendRelease(ctx context.Context, g *gateway, delay time.Duration,
 	}
 	request := &pb.ReleaseLaterRequest{Handle: l.grant().Handle, Delay: durationpb.New(delay)}
 	if failed {
-		request.AbandonAfter = durationpb.New(max(l.minHoldEnd-l.client.now(), 0))
+		// The lock-delay follows, and counts towards the minimum hold.
+		request.AbandonAfter = durationpb.New(max(delay-l.want.lockDelay, 0))
 	}
 	_, err := invoke(ctx, g, g.ReleaseLater, request)
 	return err

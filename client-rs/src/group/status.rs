@@ -25,7 +25,7 @@ pub struct GroupStatus {
     pub unowned: Vec<u32>,
     /// The number of workers that wait because each partition has a worker already.
     pub standbys: u32,
-    /// A higher number of partitions that some members state. It applies once all workers do.
+    /// The next higher number of partitions that some members state. It applies once all workers do.
     pub growing_to: Option<u32>,
 }
 
@@ -56,7 +56,7 @@ impl Client {
             if role == Role::Size {
                 (status.partitions, status.standbys) = (info.limit, info.waiters_total);
                 let accepted = info.holders.iter().filter_map(|holder| accepted_of(&holder.value));
-                status.growing_to = accepted.max().filter(|accepted| *accepted > info.limit);
+                status.growing_to = accepted.filter(|accepted| *accepted > info.limit).min();
                 continue;
             }
             for holder in info.holders {

@@ -88,8 +88,9 @@ impl HoldMonitor {
         self.cell.work()
     }
 
-    /// See `HoldCell::note_drop`.
-    pub(crate) fn note_drop(&self) {
+    /// Like `note_failure`, for work that only may have failed. See `HoldCell::note_drop`.
+    #[doc(hidden)]
+    pub fn note_drop(&self) {
         self.cell.note_drop();
     }
 

@@ -19,6 +19,8 @@ pub(crate) enum Effect {
 pub(crate) struct Chain {
     /// Each point with a previous one. A node that has begun with a snapshot has a mark of its own, so there can be several.
     pub(crate) links: BTreeSet<(Point, Point)>,
+    /// The points before which the cluster was closed.
+    pub(crate) closed_until: HashSet<Point>,
     pub(crate) effects: HashMap<Point, Effect>,
     pub(crate) pages: BTreeSet<(Point, Page)>,
     pub(crate) held: HashMap<Point, HashSet<(String, u64)>>,

@@ -76,6 +76,8 @@ pub enum Doubt {
         /// Its next one.
         before: u64,
     },
+    /// The cluster was closed, or waited out the leases of its predecessor, whose holders may still have worked.
+    Closed,
     /// The moment occurs twice with different holders, because clocks or disks were set back.
     Contradiction,
 }

@@ -12,11 +12,13 @@ pub(crate) struct Line {
     timestamp: String,
     pub(crate) event: String,
     pub(crate) shard: u32,
-    // Lines of 0.11.0 lack these four.
+    // Lines of 0.11.0 lack these five.
     pub(crate) cluster: Option<String>,
     pub(crate) scope: Option<String>,
     point: Option<String>,
     previous: Option<String>,
+    #[serde(default)]
+    pub(crate) closed: bool,
     // Of a hold.
     pub(crate) key: Option<String>,
     token: Option<String>,

@@ -32,6 +32,7 @@ pub struct Reader {
     at_ms: u64,
     only_cluster: Option<String>,
     has_record: bool,
+    has_named_key: bool,
     chains: BTreeMap<ChainName, Chain>,
     stories: BTreeMap<u64, Story>,
     /// Exclusive holds of which one line shows that they began before the moment, and lasted beyond it.
@@ -41,25 +42,33 @@ pub struct Reader {
 impl Reader {
     /// Prepares the question. If a cluster's id is given, only its lines count.
     pub fn new(key: String, at_ms: u64, only_cluster: Option<String>) -> Self {
-        let (has_record, chains, stories, spanning) = Default::default();
-        Self { key, at_ms, only_cluster, has_record, chains, stories, spanning }
+        let (has_record, has_named_key, chains, stories, spanning) = Default::default();
+        Self { key, at_ms, only_cluster, has_record, has_named_key, chains, stories, spanning }
     }
 
-    /// Takes a line of a log. What stands before its first brace, such as a journal's time and host, is ignored.
-    pub fn read(&mut self, text: &str) {
+    /// Takes a line of a log. What stands before its JSON, such as a journal's time and host, is ignored.
+    /// Returns whether it belongs to a record.
+    pub fn read(&mut self, text: &str) -> bool {
         let json =
-            text.find('{').map(|start| &text[start..]).filter(|json| json.contains("\"audit\""));
+            text.find("{\"").map(|start| &text[start..]).filter(|json| json.contains("\"audit\""));
         let Some((line, json)) = json.and_then(|json| Some((Line::parse(json)?, json))) else {
-            return;
+            return false;
         };
         if self.only_cluster.is_some() && line.cluster != self.only_cluster {
-            return;
+            return true;
         }
         self.has_record = true;
         self.add_to_chain(&line);
         if let Some(token) = line.token().filter(|_| line.key.as_ref() == Some(&self.key)) {
+            self.has_named_key = true;
             self.add_to_story(token, &line, json);
         }
+        true
+    }
+
+    /// Returns whether any line has named the key.
+    pub const fn has_named_key(&self) -> bool {
+        self.has_named_key
     }
 
     const fn near(&self) -> RangeInclusive<u64> {
@@ -80,6 +89,7 @@ impl Reader {
         if last.at_ms < *near.start() || previous.at_ms > *near.end() {
             return;
         }
+        chain.closed_until.extend(point.filter(|_| line.closed));
         chain.links.extend(point.map(|point| (previous, point)));
         chain.pages.extend(page.map(|page| (previous, page)));
         let (Some(key), Some(token)) = (&line.key, line.token()) else { return };
@@ -136,6 +146,9 @@ impl Reader {
             let spans = |(from, to): &&(Point, Point)| (from.at_ms..to.at_ms).contains(&self.at_ms);
             for (from, to) in chain.links.iter().filter(spans) {
                 is_spanned = true;
+                if chain.closed_until.contains(to) {
+                    return Err(Doubt::Closed);
+                }
                 if to.at_ms - from.at_ms > SILENCE_MS {
                     silence = Some(Doubt::Silence { after: from.at_ms, before: to.at_ms });
                 } else {

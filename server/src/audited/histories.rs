@@ -155,7 +155,9 @@ impl Output {
 
 fn ask(lines: &[String], key: &str, at_ms: u64) -> Answer {
     let mut reader = Reader::new(key.to_owned(), at_ms, None);
-    lines.iter().for_each(|line| reader.read(line));
+    for line in lines {
+        reader.read(line);
+    }
     reader.answer()
 }
 
@@ -294,4 +296,25 @@ fn the_end_of_an_exclusive_hold_answers_by_itself() {
     };
     assert_eq!(answers(line), [None, Some(vec![41]), Some(vec![41]), None]);
     assert_eq!(answers(&line.replace("exclusive", "shared")), [None, None, None, None]);
+}
+
+#[test]
+fn a_closed_cluster_does_not_speak_for_its_predecessor() {
+    let (mut output, rng) = (Output::new(), &mut StdRng::seed_from_u64(0));
+    let mut cluster = Cluster::new(1, START_MS);
+    (cluster.state, cluster.entries) = (State::new(ShardId(0)), Vec::new());
+    let (token_base, lease_base, revision_base) = (Token(1), 1, 1);
+    cluster.commit(
+        START_MS,
+        Command::BeginRestored { token_base, lease_base, revision_base, quarantine_ms: 45_000 },
+    );
+    cluster.run(rng, START_MS..START_MS + 45_000, 0.0);
+    cluster.commit(START_MS + 45_000, Command::EndQuarantine);
+    cluster.run(rng, START_MS + 50_000..START_MS + 70_000, 0.0);
+    let lines = output.of_process(rng, &cluster, "a/", 0..cluster.entries.len());
+    for after_ms in [0, 25_000, 44_999] {
+        let closed = Answer::Unknown { doubt: Doubt::Closed, last_known: None };
+        assert_eq!(ask(&lines, KEYS[0], START_MS + after_ms), closed);
+    }
+    assert_eq!(ask(&lines, KEYS[0], START_MS + 50_000), Answer::Nobody);
 }

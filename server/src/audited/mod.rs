@@ -126,13 +126,14 @@ impl Audited {
                 self.record.write(change, &name, self.entry_ms, &line);
             }
         }
-        self.record.reached(state.revision());
+        self.record.reached(state);
     }
 
     /// Follows a snapshot, from the disk or from the leader.
     pub fn installed(&mut self, state: &State, now_ms: u64) {
         self.is_table_current = false;
         self.record.skipped();
+        self.record.reached(state);
         self.resume(state, now_ms);
     }
 

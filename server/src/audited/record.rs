@@ -46,6 +46,9 @@ struct Frame<'a, T> {
     point: Option<Point>,
     #[serde(skip_serializing_if = "Option::is_none")]
     previous: Option<Point>,
+    /// Whether the cluster was closed at some time since `previous`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    closed: bool,
     target: &'static str,
 }
 
@@ -94,6 +97,9 @@ pub(super) struct Record {
     head: Revision,
     /// `None` until the first entry after the start or a snapshot.
     last: Option<Point>,
+    /// Whether the cluster is closed or in quarantine, and whether it has been since `last`.
+    is_closed: bool,
+    was_closed: bool,
     census: Census,
     /// All lines up to this revision have reached the output.
     confirmed: Revision,
@@ -118,6 +124,8 @@ impl Record {
             log,
             head: Revision(0),
             last: None,
+            is_closed: false,
+            was_closed: false,
             census: Census::new(prefixes),
             confirmed: Revision(0),
             failures: 0,
@@ -140,7 +148,7 @@ impl Record {
         if Duration::from_millis(now_ms.saturating_sub(entry_ms)) < CENSUS_EVERY {
             self.write_point("mark", point, self.head, ());
         }
-        self.last = Some(point);
+        (self.last, self.was_closed) = (Some(point), self.is_closed);
     }
 
     pub(super) fn write(&mut self, change: &Change, key: &str, entry_ms: u64, line: &Line) {
@@ -151,7 +159,7 @@ impl Record {
         let point =
             Point { at_ms: entry_ms, revision, index: Some(earlier.map_or(0, |it| it + 1)) };
         self.write_point(line.event, point, Revision(revision - 1), OfHold { key, holder, line });
-        self.last = Some(point);
+        (self.last, self.was_closed) = (Some(point), self.is_closed);
     }
 
     fn write_point(
@@ -166,8 +174,10 @@ impl Record {
         }
     }
 
-    pub(super) const fn reached(&mut self, head: Revision) {
-        self.head = head;
+    pub(super) fn reached(&mut self, state: &State) {
+        self.head = state.revision();
+        self.is_closed = state.quarantine_ms() > 0;
+        self.was_closed |= self.is_closed;
     }
 
     /// Notes that a snapshot has replaced the state.
@@ -248,6 +258,7 @@ impl Record {
             scope: &self.scope,
             point,
             previous: self.last,
+            closed: self.was_closed && point.is_some(),
             target: "audit",
         };
         let json = serde_json::to_string(&frame).expect("its keys are texts");

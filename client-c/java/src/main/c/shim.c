@@ -187,7 +187,9 @@ METHOD(jint, release, jlong lock, jlong timeout_ms) {
     return c.release(HANDLE(lock, lock), timeout_ms, NULL);
 }
 
-METHOD(void, noteFailure, jlong lock) { c.note_failure(HANDLE(lock, lock)); }
+METHOD(void, noteFailure, jlong lock, jboolean is_certain) {
+    c.note_failure(HANDLE(lock, lock), is_certain);
+}
 METHOD(jint, abandon, jlong lock) { return c.abandon(HANDLE(lock, lock), NULL); }
 METHOD(jlong, remainingNanos, jlong lock) { return c.remaining_ns(HANDLE(lock, lock)); }
 METHOD(void, outlastClose, jlong lock) { c.outlast_close(HANDLE(lock, lock)); }
@@ -434,7 +436,7 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(lossCode, "(J)I"),
     ENTRY(release, "(JJ)I"),
     ENTRY(abandon, "(J)I"),
-    ENTRY(noteFailure, "(J)V"),
+    ENTRY(noteFailure, "(JZ)V"),
     ENTRY(remainingNanos, "(J)J"),
     ENTRY(outlastClose, "(J)V"),
     ENTRY(progress, "(J)V"),

@@ -220,7 +220,7 @@ public final class Lock extends Hold implements AutoCloseable {
     /**
      * Like {@link #release}, but with the {@linkplain LockRequest#lockDelay lock-delay} if there is one,
      * because the work may have failed. It then does not wait. If an exception passes through try-with-resources or
-     * {@code finally}, that is a failure, as after {@link #abandon}.
+     * {@code finally}, the lock is also not freed {@linkplain #abandon under another thread}.
      *
      * @throws LockLostException if the lock had been lost, so that somebody else may have held it
      */
@@ -236,11 +236,15 @@ public final class Lock extends Hold implements AutoCloseable {
         return releaseAsync();
     }
 
+    /** The first look at the caller takes tens of milliseconds, so it is taken only if a thread is at stake. */
     private void judgeClose() {
-        if (isValid() && hasLockDelay) {
+        if (!isValid()) {
+            return;
+        }
+        if (hasLockDelay || checkers.hasAnyInStep() && Unwinding.isUnderWay()) {
             abandon();
-        } else if (isValid() && Unwinding.isUnderWay()) {
-            abandonIfNeeded(null);
+        } else {
+            Native.noteFailure(handle, false);
         }
     }
 
@@ -361,7 +365,7 @@ public final class Lock extends Hold implements AutoCloseable {
         if (isLost() || hasLockDelay || wasCutShort(failure) || checkers.hasAnyInStep()) {
             abandon();
         } else {
-            Native.noteFailure(handle);
+            Native.noteFailure(handle, true);
         }
     }
 

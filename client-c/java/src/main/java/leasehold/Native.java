@@ -45,7 +45,7 @@ final class Native {
 
     static native int abandon(long lock);
 
-    static native void noteFailure(long lock);
+    static native void noteFailure(long lock, boolean isCertain);
 
     static native long remainingNanos(long lock);
 

@@ -11,7 +11,10 @@ import java.lang.classfile.Opcode;
 import java.lang.classfile.attribute.CodeAttribute;
 import java.lang.classfile.instruction.BranchInstruction;
 import java.lang.classfile.instruction.InvokeInstruction;
+import java.lang.classfile.instruction.LoadInstruction;
+import java.lang.classfile.instruction.LookupSwitchInstruction;
 import java.lang.classfile.instruction.ReturnInstruction;
+import java.lang.classfile.instruction.TableSwitchInstruction;
 import java.lang.classfile.instruction.ThrowInstruction;
 import java.util.HashSet;
 import java.util.Iterator;
@@ -102,11 +105,12 @@ final class Unwinding {
 
     /** A condition or a loop on the way means that the program goes on. */
     private static boolean reachesThrow(CodeAttribute code, Instruction[] atOffset, int start) {
+        Instruction previous = null;
         for (int offset = start; offset < atOffset.length;) {
             Instruction instruction = atOffset[offset];
             switch (instruction) {
                 case ThrowInstruction _ -> {
-                    return true;
+                    return previous instanceof LoadInstruction; // A new exception comes after a success.
                 }
                 case BranchInstruction jump -> {
                     int target = code.labelToBci(jump.target());
@@ -115,11 +119,12 @@ final class Unwinding {
                     }
                     offset = target;
                 }
-                case ReturnInstruction _ -> {
+                case ReturnInstruction _, TableSwitchInstruction _, LookupSwitchInstruction _ -> {
                     return false;
                 }
                 default -> offset += instruction.sizeInBytes();
             }
+            previous = instruction;
         }
         return false;
     }

@@ -141,6 +141,13 @@ final class EndingTest extends Fixture {
             }
         }
         other.request(key).timeout(Duration.ZERO).acquire().release();
+        assertThrows(IOException.class, () -> {
+            try (Lock lock = client.lock(key)) {
+                beginStep(lock);
+            }
+            throw new IOException();
+        });
+        other.request(key).timeout(Duration.ZERO).acquire().release();
         mayEnd.countDown();
     }
 
