@@ -1,6 +1,6 @@
 //! The links of one shard near the moment in question, and what they prove about one key.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Point;
 use crate::line::Page;
@@ -20,10 +20,10 @@ pub(crate) struct Chain {
     /// Each point with a previous one. A node that has begun with a snapshot has a mark of its own, so there can be several.
     pub(crate) links: BTreeSet<(Point, Point)>,
     /// The points before which the cluster was closed.
-    pub(crate) closed_until: HashSet<Point>,
-    pub(crate) effects: HashMap<Point, Effect>,
+    pub(crate) closed_until: BTreeSet<Point>,
+    pub(crate) effects: BTreeMap<Point, Effect>,
     pub(crate) pages: BTreeSet<(Point, Page)>,
-    pub(crate) held: HashMap<Point, HashSet<(String, u64)>>,
+    pub(crate) held: BTreeMap<Point, BTreeSet<(String, u64)>>,
     /// Whether any census, however far away, shows that the key belongs to this chain.
     pub(crate) has_key: bool,
     /// The nearest points on both sides of the moment, however far away.
@@ -42,18 +42,18 @@ impl Chain {
 
     /// Returns the holds of the key at a point, if links lead from there to a whole page of a census.
     pub(crate) fn tokens_at(&self, start: Point, key: &str) -> Option<Tokens> {
-        let censuses: HashMap<Point, Tokens> = self
+        let censuses: BTreeMap<Point, Tokens> = self
             .pages
             .iter()
             .filter_map(|(at, page)| Some((*at, self.read(*at, page, key)?)))
             .collect();
-        let mut neighbours: HashMap<Point, Vec<(Point, Step)>> = HashMap::new();
+        let mut neighbours: BTreeMap<Point, Vec<(Point, Step)>> = BTreeMap::new();
         for &(earlier, later) in &self.links {
             neighbours.entry(earlier).or_default().push((later, Step::Back));
             neighbours.entry(later).or_default().push((earlier, Step::Forward));
         }
         // For each point that was reached, the way back towards the start.
-        let (mut ways, mut open) = (HashMap::from([(start, None)]), vec![start]);
+        let (mut ways, mut open) = (BTreeMap::from([(start, None)]), vec![start]);
         let (mut point, mut tokens) = loop {
             let point = open.pop()?;
             if let Some(tokens) = censuses.get(&point) {

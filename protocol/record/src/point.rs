@@ -6,7 +6,7 @@ use std::fmt;
 ///
 /// The time is that of the entry in the cluster's log. It keeps two histories apart that have the same revisions,
 /// as after the disks were set back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Point {
     /// In Unix milliseconds.
     pub at_ms: u64,
