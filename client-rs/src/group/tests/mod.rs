@@ -124,6 +124,24 @@ fn a_group_grows_when_its_last_old_worker_has_gone_and_moves_nothing_for_that() 
 }
 
 #[test]
+fn an_old_worker_that_comes_last_holds_the_growth_back() {
+    // With twelve new workers, it only stands by.
+    for (seed, workers) in [(0, 2), (1, 12)] {
+        let mut world = before_growth(seed, 1);
+        (0..workers).for_each(|_| world.join());
+        (0..700).for_each(|_| world.tick());
+        world.processes.push(Process::new(99, 12, false));
+        (0..700).for_each(|_| world.tick());
+        world.inject_at(Fault::Leave, 0);
+        (0..700).for_each(|_| world.tick());
+        assert_eq!(working(&world), 12);
+        world.inject_at(Fault::Leave, workers);
+        world.settle();
+        assert_eq!(working(&world), 16);
+    }
+}
+
+#[test]
 fn a_group_grows_through_faults() {
     for seed in seeds(0..20) {
         let mut world = before_growth(seed, 3);
