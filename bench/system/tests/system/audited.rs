@@ -296,7 +296,7 @@ fn slow_the_record_outlasts_a_rotation_and_the_loss_of_all_disks() {
 
     // As people save logs: compressed by logrotate, from a journal, and through PowerShell.
     let log = cluster.log(1);
-    let with_prefix = log.replace("\n", "\r\nJan 31 10:00:00 host leaseholdd[7]: ");
+    let with_prefix = log.replace('\n', "\r\nJan 31 10:00:00 host leaseholdd[7]: ");
     let utf16: Vec<u8> =
         format!("\u{feff}{with_prefix}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(cluster.path().join("node1.log"), utf16).unwrap();
