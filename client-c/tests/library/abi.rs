@@ -83,7 +83,7 @@ fn codes_are_the_protocols_and_the_librarys() {
     for code in ErrorCode::ALL.iter().filter(|code| !not_for_c.contains(code.name())) {
         known.insert(code.name().to_uppercase(), code.0.into());
     }
-    let own = fs::read_to_string(package_dir().join("src/error.rs")).expect("UTF-8");
+    let own = fs::read_to_string(package_dir().join("src/ffi/error.rs")).expect("UTF-8");
     for line in own.lines().filter(|line| line.ends_with("\";")) {
         let Some((name, rest)) = line.trim().split_once(" = ") else { continue };
         let number = rest.split(',').next().and_then(|number| number.parse().ok());
@@ -94,7 +94,7 @@ fn codes_are_the_protocols_and_the_librarys() {
 
 #[test]
 fn events_have_the_numbers_of_the_header() {
-    let source = fs::read_to_string(package_dir().join("src/events.rs")).expect("UTF-8");
+    let source = fs::read_to_string(package_dir().join("src/ffi/events.rs")).expect("UTF-8");
     let (_, kinds) = source.split_once("enum EventKind {").expect("it is there");
     let mut known = BTreeMap::new();
     for line in kinds.lines().take_while(|line| *line != "}").filter(|line| line.contains(" = ")) {
@@ -114,7 +114,7 @@ fn events_have_the_numbers_of_the_header() {
 /// A C declaration of each exported function, made from its Rust source.
 fn declarations() -> String {
     let mut found = String::new();
-    for entry in fs::read_dir(package_dir().join("src")).expect("readable") {
+    for entry in fs::read_dir(package_dir().join("src/exports")).expect("readable") {
         let source = fs::read_to_string(entry.expect("readable").path()).expect("UTF-8");
         for part in source.split("extern \"C\" fn leasehold_").skip(1) {
             let signature = part.split_once(" {\n").expect("a body").0;

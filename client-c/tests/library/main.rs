@@ -11,6 +11,7 @@ mod guest;
 mod java;
 mod kafka;
 mod languages;
+mod layers;
 mod layouts;
 mod linkers;
 mod pinned;

@@ -174,6 +174,14 @@ impl AcquiringAll {
     }
 }
 
+/// For the C library, which has one path for a lock of one key and of several.
+#[doc(hidden)]
+impl From<Acquiring> for AcquiringAll {
+    fn from(acquiring: Acquiring) -> Self {
+        Self { acquiring, keys: Vec::new() }
+    }
+}
+
 impl Future for AcquiringAll {
     type Output = Result<MultiGuard, Error>;
 
@@ -190,14 +198,40 @@ impl Future for AcquiringAll {
 #[must_use = "dropping the guard releases the keys"]
 pub struct MultiGuard {
     guard: Guard,
+    /// Empty if it was requested as a lock of one key, which then costs no allocation.
     keys: Vec<Vec<u8>>,
 }
 
+#[doc(hidden)]
+impl From<Guard> for MultiGuard {
+    fn from(guard: Guard) -> Self {
+        Self { guard, keys: Vec::new() }
+    }
+}
+
 impl MultiGuard {
+    /// Returns the guard, if this was requested as a lock of one key. For the C library.
+    #[doc(hidden)]
+    pub fn as_single(&self) -> Option<&Guard> {
+        self.keys.is_empty().then_some(&self.guard)
+    }
+
+    /// Panics unless `as_single` returns it.
+    #[doc(hidden)]
+    pub fn into_single(self) -> Guard {
+        assert!(self.keys.is_empty(), "a guard knows only its first key");
+        self.guard
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let single = self.as_single().map(|guard| guard.key().as_bytes());
+        single.into_iter().chain(self.keys.iter().map(Vec::as_slice))
+    }
+
     /// The keys in the order of the request, each with its token.
     pub fn holds(&self) -> Vec<(&str, Token)> {
         let first = self.guard.token().0;
-        let keys = (first..).zip(&self.keys);
+        let keys = (first..).zip(self.keys());
         keys.map(|(token, key)| {
             (std::str::from_utf8(key).expect("a granted key was checked"), Token(token))
         })
@@ -206,31 +240,31 @@ impl MultiGuard {
 
     /// The slots of each key in the order of the request, see `Guard::slots`; a lock has none.
     pub fn slots(&self) -> impl Future<Output = Result<Vec<Vec<u32>>, Error>> + Send + use<> {
-        let held = self.guard.held_keys(self.keys.len());
+        let held = self.guard.held_keys(self.keys().count());
         async move { Ok(held.await?.iter().map(|held| slots_of(&held.slots)).collect()) }
     }
 
     /// The floor of each key in the order of the request, see `Guard::floor`. Asks the cluster.
     pub fn floors(&self) -> impl Future<Output = Result<Vec<Token>, Error>> + Send + use<> {
-        let held = self.guard.held_keys(self.keys.len());
+        let held = self.guard.held_keys(self.keys().count());
         async move { Ok(held.await?.iter().map(|held| held.floor).collect()) }
     }
 
     /// Requests to release each key, in the order of the request, see `Guard::release_requests`. All
     /// streams end with the hold.
     pub fn release_requests(&self) -> Result<Vec<ReleaseRequests>, Error> {
-        let keys = (0..).zip(&self.keys);
-        keys.map(|(part, key)| self.guard.release_requests_for(key.clone(), part)).collect()
+        let keys = (0..).zip(self.keys());
+        keys.map(|(part, key)| self.guard.release_requests_for(key.to_vec(), part)).collect()
     }
 
     /// Resolves when somebody wants any of the keys, see `Guard::wanted`.
     pub fn wanted(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.guard.listen(self.keys.iter().map(Vec::as_slice)).outcome(self.monitor())
+        self.guard.listen(self.keys()).outcome(self.monitor())
     }
 
     /// See `Guard::is_wanted`.
     pub fn is_wanted(&self) -> bool {
-        self.guard.listen(self.keys.iter().map(Vec::as_slice)).is_decided()
+        self.guard.listen(self.keys()).is_decided()
     }
 
     /// See `Guard::state`.
