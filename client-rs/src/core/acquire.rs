@@ -347,6 +347,7 @@ impl Core {
         let op = self.ops.get_mut(&id).expect("looked up above");
         op.number = Some(number);
         op.exchange = Some(exchange);
+        op.refusal = None;
         self.pooled_op_changed(id);
     }
 

@@ -42,6 +42,9 @@ impl Core {
         if op.wait == Wait::Unlimited {
             op.deadline = BootTime::NEVER;
         }
+        // The refusal may have come through a cancel. Its own answer must not end the next attempt.
+        let unanswered = op.exchange.take();
+        self.kill(unanswered);
         self.arm_op(id);
     }
 
