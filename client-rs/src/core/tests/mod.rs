@@ -1,6 +1,7 @@
 //! Tests of the core on virtual time: against scripted replies, and against the real state machine
 //! over an unreliable network.
 
+mod recording;
 mod rig;
 
 mod batches;

@@ -22,6 +22,7 @@ use super::super::{
     AcquireRequest, CallId, CallRequest, ConnId, Core, Event, Further, Held, HoldChange, HoldState,
     Intent, LossCause, OpId, Options, Output, SessionId, Timing, Wait,
 };
+use super::recording::Recording;
 use crate::clock::BootTime;
 use crate::credentials::Credentials;
 use crate::error::Failure;
@@ -121,6 +122,7 @@ pub(super) struct Rig {
     pub(super) failed: BTreeSet<String>,
     /// Every probe, by address.
     pub(super) probes: Vec<(BootTime, String)>,
+    recording: Recording,
 }
 
 impl Rig {
@@ -193,6 +195,7 @@ impl Rig {
             members: vec![1, 2, 3],
             failed: BTreeSet::new(),
             probes: Vec::new(),
+            recording: Recording::new(),
         }
     }
 
@@ -241,7 +244,10 @@ impl Rig {
             while let Some(output) = self.core.poll_output() {
                 self.carry_out(output);
             }
-            self.events.extend(std::iter::from_fn(|| self.core.poll_event()));
+            while let Some(event) = self.core.poll_event() {
+                self.recording.event(self.now, &event);
+                self.events.push_back(event);
+            }
             match self.core.next_deadline() {
                 Some(at) if at <= self.now => self.core.tick(self.now),
                 _ => return,
@@ -251,6 +257,7 @@ impl Rig {
     }
 
     fn carry_out(&mut self, output: Output) {
+        self.recording.note(self.now, format_args!("{output:?}"));
         match output {
             Output::Connect { conn, addr } => {
                 self.connects.push((self.now, addr.clone()));
@@ -276,8 +283,10 @@ impl Rig {
             }
             Output::Write { conn } => {
                 let bytes = self.core.take_output(conn, Vec::new());
+                self.recording.bytes(&bytes);
                 let decoder = self.decoders.entry(conn).or_insert_with(wire_decoder);
                 for (id, request) in requests(decoder, &bytes) {
+                    self.recording.note(self.now, format_args!("{id:?} {request:?}"));
                     self.arrived(conn, id, request);
                 }
             }

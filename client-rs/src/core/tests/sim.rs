@@ -30,6 +30,7 @@ use super::super::{
     AcquireRequest, CallId, ConnId, Core, Event, Held, HoldChange, Intent, OpId, Options, Output,
     Patience, PoolKind, SessionId, Timing, Wait,
 };
+use super::recording::Recording;
 use super::rig::{frame, further, ms, requests, wire_decoder};
 use crate::clock::BootTime;
 use crate::credentials::Credentials;
@@ -161,6 +162,7 @@ struct Sim {
     /// The highest floor reported for each key.
     floors: BTreeMap<u64, Token>,
     seen: Seen,
+    recording: Recording,
 }
 
 fn key_name(key: u64) -> String {
@@ -231,6 +233,7 @@ impl Sim {
             shards: 1,
             floors: BTreeMap::new(),
             seen: Seen::default(),
+            recording: Recording::new(),
         };
         sim.at(ms(10), Step::Tick);
         sim.at(ms(50), Step::Weather);
@@ -275,6 +278,7 @@ impl Sim {
     fn after(&mut self, client: usize, act: impl FnOnce(&mut Core)) {
         act(&mut self.clients[client].core);
         while let Some(output) = self.clients[client].core.poll_output() {
+            self.recording.note(self.now, format_args!("{client} {output:?}"));
             match output {
                 Output::Connect { conn, addr } => {
                     let delay = self.delay();
@@ -288,8 +292,10 @@ impl Sim {
                 }
                 Output::Write { conn } => {
                     let bytes = self.clients[client].core.take_output(conn, Vec::new());
+                    self.recording.bytes(&bytes);
                     let decoder = self.decoders.entry((client, conn)).or_insert_with(wire_decoder);
                     for (id, request) in requests(decoder, &bytes) {
+                        self.recording.note(self.now, format_args!("{id:?} {request:?}"));
                         self.seen.reads += u64::from(matches!(request, Request::Holds(_)));
                         let step = Step::Arrives { client, conn, id, request };
                         self.carry(client, conn, true, step);
@@ -308,9 +314,11 @@ impl Sim {
             }
         }
         while let Some(event) = self.clients[client].core.poll_event() {
+            self.recording.event(self.now, &event);
             self.hear(client, event);
         }
         let next = self.clients[client].core.next_deadline().unwrap_or(BootTime::NEVER);
+        self.recording.note(self.now, format_args!("{client} wakes at {next:?}"));
         if next < self.clients[client].wakes_at {
             self.clients[client].wakes_at = next;
             let delay = next.since(self.now);
@@ -407,7 +415,10 @@ impl Sim {
         }
         let holds: Vec<_> = self.clients[client].holds.values().cloned().collect();
         for (keys, held) in holds {
-            if !held.cell.remaining(self.now).is_zero() {
+            // While its upgrade is being verified, a hold shows a token that a re-entry may have superseded.
+            let holders = self.authority.state.key_info(key_name(keys[0]).as_bytes()).holders;
+            let is_upgraded = !holders.iter().any(|holder| holder.token == held.cell.token());
+            if !held.cell.remaining(self.now).is_zero() && !is_upgraded {
                 self.raise_floors(&keys, &held);
             }
         }

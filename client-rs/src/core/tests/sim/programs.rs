@@ -11,6 +11,7 @@
 //! `judge` has the rules. `LEASEHOLD_SIM_FIRST` and `LEASEHOLD_SIM_SEEDS` choose the seeds, and a single
 //! seed prints all that happens.
 
+mod holders;
 mod judge;
 mod plan;
 mod process;
@@ -23,6 +24,7 @@ use leasehold_fake::error;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::request::{CommandRequest, Request};
+use leasehold_protocol::watch::WatchFrom;
 
 use self::judge::{Judge, Rule};
 use self::plan::{Feature, Plan, pick};
@@ -217,7 +219,11 @@ impl Program {
         }
     }
 
-    fn network_step(&mut self, step: Step) {
+    fn network_step(&mut self, mut step: Step) {
+        if let Step::Arrives { request: Request::Watch(watch), .. } = &mut step {
+            // This cluster remembers no changes, so a watch resumes as after a gap.
+            watch.from = WatchFrom::State;
+        }
         if let Step::Arrives { client, conn, id, request } = &step {
             self.judge.trace(format_args!("process {client} sends {id:?} {request:?}"));
             if let Some(code) = self.refusal_of(*client, request) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use leasehold_protocol::event::EventKind;
+use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Token};
 
 use super::plan::{Feature, OWN_TTL_MS, PROGRESS_TIMEOUT};
@@ -46,6 +46,8 @@ pub(super) enum Rule {
     WaitingIsQuiet,
     /// The cluster never refuses a request for its number (G5).
     RequestsAreValid,
+    /// A watch repeats no change, and keeps their order (G6).
+    WatchesAscend,
     NothingIsLeft,
     NothingPanics,
 }
@@ -77,7 +79,9 @@ pub(super) struct Judge {
     in_use: BTreeMap<Token, BootTime>,
     /// Those of them whose ends the close need not await, even if their work has let go meanwhile.
     unawaited: BTreeSet<Token>,
-    /// Their leases.
+    /// The token that each upgraded hold had before.
+    former_tokens: BTreeMap<Token, Token>,
+    /// The leases of the holds that are in use after a close.
     lingering: BTreeSet<LeaseId>,
     /// A hold that was entered again outlasts the end of one entry.
     pub(super) reentered: BTreeSet<Token>,
@@ -99,6 +103,7 @@ impl Judge {
             reported: BTreeSet::new(),
             in_use: BTreeMap::new(),
             unawaited: BTreeSet::new(),
+            former_tokens: BTreeMap::new(),
             lingering: BTreeSet::new(),
             reentered: BTreeSet::new(),
             handed_over: BTreeSet::new(),
@@ -144,7 +149,7 @@ impl Judge {
 
     fn embargo(&mut self, hold: &Hold, until: BootTime, reason: &'static str) {
         let keys = hold.wish.keys.clone();
-        self.embargoes.push(Embargo { keys, mode: hold.wish.options.mode, until, reason });
+        self.embargoes.push(Embargo { keys, mode: hold.cell.mode(), until, reason });
     }
 
     fn check_embargoes(&mut self, key: &str, mode: Mode) {
@@ -183,7 +188,12 @@ impl Judge {
         self.expect_lock_delay(hold, end, "its work went on after a close");
     }
 
-    /// Expects nothing more of a process that has ended.
+    fn is_unawaited(&self, token: Token) -> bool {
+        let former = self.former_tokens.get(&token);
+        self.unawaited.contains(&token) || former.is_some_and(|former| self.is_unawaited(*former))
+    }
+
+    /// Expects nothing more of the holds that a process has given up.
     pub(super) fn excuse(&mut self, process: usize) {
         self.deadlines.retain(|_, (_, owner)| *owner != process);
     }
@@ -211,6 +221,8 @@ pub(super) fn never_happened(counts: &BTreeMap<String, u64>) -> Vec<String> {
         "cancel",
         "switch-over",
         "handover",
+        "change",
+        "watched item",
         "forced release",
         "stuck session",
         "confirmed close",
@@ -248,12 +260,23 @@ impl Program {
     /// Judges what the state machine has done since the last call.
     pub(super) fn judge_journal(&mut self) {
         let now = self.sim.now;
+        let mut upgrading = None;
         for event in self.sim.authority.journal.replace(Vec::new()).expect("it is kept") {
             self.judge.trace(format_args!("cluster: {:?}", event.kind));
             match event.kind {
-                EventKind::Granted { key, mode, token, .. } => {
+                EventKind::Granted { key, lease, mode, token, .. } => {
                     self.judge.held.insert(token, now);
-                    self.judge.check_embargoes(&String::from_utf8_lossy(&key), mode);
+                    match upgrading.take() {
+                        Some((upgrader, former)) if upgrader == lease => {
+                            self.judge.former_tokens.insert(token, former);
+                        }
+                        _ => self.judge.check_embargoes(&String::from_utf8_lossy(&key), mode),
+                    }
+                }
+                // The hold goes on. Its holder has the old token until it hears of the new one.
+                EventKind::Ended { lease, token, reason: EndReason::Upgraded, .. } => {
+                    upgrading = Some((lease, token));
+                    self.judge.held.remove(&token);
                 }
                 EventKind::Ended { token, .. } => {
                     self.judge.held.remove(&token);
@@ -343,6 +366,10 @@ impl Program {
         self.judge.delayed_until.extend(hold.tokens().map(|token| (token, delayed_until)));
         let may_be_stuck =
             self.processes[process].has_hung && self.plan.has(Feature::ProgressTimeouts);
+        if may_be_stuck && cause == LossCause::Expired {
+            // Releases that a lock-delay holds back end with the session, and the cluster begins the delay anew.
+            self.judge.excuse(process);
+        }
         let was_forced = cause == LossCause::Forced && self.plan.has(Feature::ForcedReleases);
         let has_reason =
             !self.plan.is_punctual() || may_be_stuck || was_forced || hold.wish.has_fixed_ttl();
@@ -458,7 +485,7 @@ impl Program {
         let is_in_use = self.judge.lingering.contains(&lease)
             && authority.state.holds(lease).is_some_and(|claims| {
                 claims.waits.is_empty()
-                    && claims.holds.iter().any(|held| self.judge.unawaited.contains(&held.token))
+                    && claims.holds.iter().any(|held| self.judge.is_unawaited(held.token))
             });
         has_expired(&lease)
             || is_in_use

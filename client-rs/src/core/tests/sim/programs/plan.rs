@@ -44,10 +44,13 @@ pub(super) enum Feature {
     Storms,
     /// A task detaches a lock with a fixed TTL, and takes it over as another process would.
     Handovers,
+    /// Tasks change the modes and values of their locks, and ask for renewals.
+    Changes,
+    Watches,
 }
 
 /// Each feature, with the percentage of programs that have it.
-const FEATURES: [(Feature, u64); 22] = [
+const FEATURES: [(Feature, u64); 24] = [
     (Feature::Readers, 50),
     (Feature::Permits, 50),
     (Feature::SeveralKeys, 70),
@@ -70,6 +73,8 @@ const FEATURES: [(Feature, u64); 22] = [
     (Feature::Resyncs, 35),
     (Feature::Storms, 35),
     (Feature::Handovers, 50),
+    (Feature::Changes, 40),
+    (Feature::Watches, 30),
 ];
 
 /// Each limit, the percentage of programs that lower it, and the sizes from which they choose.

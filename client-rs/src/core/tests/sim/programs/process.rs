@@ -158,6 +158,7 @@ impl Program {
             (Event::Hold { op, change: HoldChange::Lost(cause), .. }, _) => {
                 self.lost(process, op, cause);
             }
+            (Event::Watched { watch }, Life::Running) => self.take_items(process, watch),
             (Event::Released { op, result }, _) => {
                 let hold = self.processes[process].releases.remove(&op).expect("it is awaited");
                 self.judge_release(&hold, result);

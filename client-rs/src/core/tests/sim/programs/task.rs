@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{Secret, Token};
+use leasehold_protocol::ids::{Revision, Secret, Token};
 
 use super::judge::Rule;
 use super::plan::{Feature, OWN_TTL_MS, PROGRESS_TIMEOUT, Wish, pick};
@@ -11,7 +11,7 @@ use super::process::{Life, Process};
 use super::{BEAT, Phase, Program};
 use crate::clock::BootTime;
 use crate::core::tests::rig::{ms, plain};
-use crate::core::{Further, Held, HoldCell, LossCause, OpId, Wait, Work};
+use crate::core::{Further, Held, HoldCell, LossCause, OpId, Wait, WatchId, Work};
 use crate::error::Failure;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +80,8 @@ pub(super) struct Task {
     wishes: Vec<Wish>,
     pub(super) holds: Vec<Hold>,
     pub(super) request: Option<OpId>,
+    /// Its watch, with the last revision that it has seen there.
+    pub(super) watch: Option<(WatchId, Revision)>,
     /// When it begins, or else when it ends its work or its wait.
     pub(super) due: BootTime,
     /// Whether it has had all its locks.
@@ -94,6 +96,7 @@ impl Task {
             wishes: Vec::new(),
             holds: Vec::new(),
             request: None,
+            watch: None,
             due,
             was_served: false,
         }
@@ -192,6 +195,8 @@ impl Program {
             return self.end_work(index);
         }
         let Some(mut wish) = task.wishes.get(task.holds.len()).cloned() else {
+            self.change_hold(index);
+            self.watch_hold(index);
             return self.work(index);
         };
         let Task { process, role, .. } = *task;
@@ -252,6 +257,7 @@ impl Program {
 
     /// Cancels the open request of a task, and ends all its holds.
     pub(super) fn end_work(&mut self, index: usize) {
+        self.end_watch(index);
         let pause = self.sim.rng.between(ms(1), 2 * self.plan.longest_work);
         let task = &mut self.tasks[index];
         let process = task.process;
