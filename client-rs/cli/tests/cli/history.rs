@@ -201,8 +201,11 @@ fn slow_a_crash_within_a_minimum_hold_is_a_loss_and_keeps_the_key_taken() {
         eventually(key, || real.json(&["get", key])["holders_total"] == 0);
     }
     let losses = real.json(&["history", "--losses"]);
-    assert_eq!(column(&losses, "key"), ["{a}crashed"]);
-    assert_eq!(column(&losses, "crash"), ["signal 9"]);
+    let mut causes: Vec<_> =
+        column(&losses, "key").into_iter().zip(column(&losses, "crash")).collect();
+    causes.sort_by_key(|(key, _)| key.to_string());
+    let [(crashed, signal), (failed, _)] = &causes[..] else { panic!("{losses}") };
+    assert_eq!([crashed, signal, failed], ["{a}crashed", "signal 9", "{a}failed"]);
     assert!(said(&real, &["why", "{a}crashed"]).contains("signal 9"));
     assert_eq!(real.json(&["why", "{a}long"])["holders"][0]["minimum_hold"], true);
 }
