@@ -174,7 +174,7 @@ impl AcquiringAll {
     }
 }
 
-/// For the C library, which has one path for a lock of one key and of several.
+/// For the C library and the pipe, which have one path for a lock of one key and of several.
 #[doc(hidden)]
 impl From<Acquiring> for AcquiringAll {
     fn from(acquiring: Acquiring) -> Self {
@@ -210,7 +210,7 @@ impl From<Guard> for MultiGuard {
 }
 
 impl MultiGuard {
-    /// Returns the guard, if this was requested as a lock of one key. For the C library.
+    /// Returns the guard, if this was requested as a lock of one key.
     #[doc(hidden)]
     pub fn as_single(&self) -> Option<&Guard> {
         self.keys.is_empty().then_some(&self.guard)

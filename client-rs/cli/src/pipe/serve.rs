@@ -19,7 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use self::acquire::{Granted, GrantedAll};
+use self::acquire::Granted;
 use super::super::exit::{CliError, error_json};
 use super::super::options::Options;
 use super::super::signals::Signals;
@@ -45,7 +45,6 @@ enum Done {
     Reply(Value),
     Line(String),
     Granted(Granted),
-    GrantedAll(GrantedAll),
     /// And whether requests to release them are reported.
     GrantedEach(Vec<Guard>, bool),
     /// The number of a change of the membership that was begun.
@@ -477,7 +476,6 @@ impl Pipe {
                 self.follow(operation);
             }
             Ok(Done::Granted(granted)) => self.granted(&id, granted).await,
-            Ok(Done::GrantedAll(granted)) => self.granted_all(&id, granted).await,
             Ok(Done::GrantedEach(guards, release_requests)) => {
                 self.granted_each(&id, guards, release_requests).await;
             }

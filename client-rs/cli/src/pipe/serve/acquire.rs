@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::lock::{MultiGuard, QueuePositions, ReleaseRequests};
+use leasehold::lock::{AcquiringAll, MultiGuard, QueuePositions, ReleaseRequests};
 use leasehold::{Error, Guard, HoldState};
 use serde_json::{Value, json};
 
@@ -15,36 +15,35 @@ use super::{Done, FORGET_AT_MIN, Kind, Pipe};
 /// Interval at which the place of a waiting acquire is polled, if it was requested.
 const PLACES_EVERY: Duration = Duration::from_millis(500);
 
-/// A grant that has not been reported to its requester yet.
+/// A grant of one key or of several that has not been reported to its requester yet.
 pub(super) struct Granted {
-    guard: Guard,
-    /// Slots of its permits, if it has any and they could be read.
-    slots: Option<Vec<u32>>,
+    guard: MultiGuard,
+    /// An entry for each key, if any has permits and their slots could be read.
+    slots: Vec<Vec<u32>>,
     /// Whether to report requests to release the hold.
     release_requests: bool,
 }
 
 impl Granted {
-    pub(super) async fn new(guard: Guard, release_requests: bool) -> Self {
-        let slots = match guard.mode().permit_count() {
-            // An error is ignored: if the hold was lost meanwhile, that is reported separately.
-            Some(_) => guard.slots().await.ok(),
-            None => None,
-        };
+    pub(super) async fn new(guard: MultiGuard, has_permits: bool, release_requests: bool) -> Self {
+        // An error is ignored: if the hold was lost meanwhile, that is reported separately.
+        let slots = if has_permits { guard.slots().await.unwrap_or_default() } else { Vec::new() };
         Self { guard, slots, release_requests }
     }
 }
 
-/// A grant of several keys; `slots` has an entry for each key.
-pub(super) struct GrantedAll {
-    guard: MultiGuard,
-    slots: Vec<Vec<u32>>,
+/// What a requester has asked for beside the lock.
+#[derive(Clone, Copy)]
+struct Extras {
+    wait_ms: Option<u64>,
+    places: bool,
     release_requests: bool,
 }
 
 impl Pipe {
     pub(super) fn acquire(&mut self, id: Value, acquire: Acquire) {
-        let release_requests = acquire.release_requests;
+        let Acquire { wait_ms, places, release_requests, .. } = acquire;
+        let has_permits = acquire.permits.is_some();
         let mut request = self.session.lock(acquire.key).patient();
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
@@ -67,19 +66,14 @@ impl Pipe {
         if let Some(delay_ms) = acquire.lock_delay_ms {
             request = request.lock_delay(Duration::from_millis(delay_ms));
         }
-        let mut acquiring = request.begin();
-        let places = acquire.places.then(|| acquiring.queue_positions(PLACES_EVERY));
-        let told = self.tell_places(&id, places);
-        let place = acquiring.queue_positions(PLACES_EVERY);
-        self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
-            let guard = beside(acquiring, told).await?;
-            Ok(Done::Granted(Granted::new(guard, release_requests).await))
-        });
+        let extras = Extras { wait_ms, places, release_requests };
+        self.await_grant(id, request.begin().into(), has_permits, extras);
     }
 
     pub(super) fn acquire_all(&mut self, id: Value, acquire: AcquireAll) {
-        let release_requests = acquire.release_requests;
-        let slotted = acquire.keys.iter().any(|want| matches!(want.how, WantHow::Permits { .. }));
+        let AcquireAll { wait_ms, places, release_requests, .. } = acquire;
+        let has_permits =
+            acquire.keys.iter().any(|want| matches!(want.how, WantHow::Permits { .. }));
         let none = self.session.lock_all::<String>([]).patient();
         let mut request = acquire.keys.into_iter().fold(none, |all, want| match want.how {
             WantHow::Exclusive => all.and_exclusive(want.key),
@@ -95,15 +89,23 @@ impl Pipe {
         if let Some(delay_ms) = acquire.lock_delay_ms {
             request = request.lock_delay(Duration::from_millis(delay_ms));
         }
-        let mut acquiring = request.begin();
-        let places = acquire.places.then(|| acquiring.queue_positions(PLACES_EVERY));
-        let told = self.tell_places(&id, places);
+        let extras = Extras { wait_ms, places, release_requests };
+        self.await_grant(id, request.begin(), has_permits, extras);
+    }
+
+    fn await_grant(
+        &mut self,
+        id: Value,
+        mut acquiring: AcquiringAll,
+        has_permits: bool,
+        extras: Extras,
+    ) {
+        let places = extras.places.then(|| acquiring.queue_positions(PLACES_EVERY));
+        let reporting = self.tell_places(&id, places);
         let place = acquiring.queue_positions(PLACES_EVERY);
-        self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
-            let guard = beside(acquiring, told).await?;
-            let slots = if slotted { guard.slots().await.ok() } else { None };
-            let slots = slots.unwrap_or_default();
-            Ok(Done::GrantedAll(GrantedAll { guard, slots, release_requests }))
+        self.spawn(id, (extras.wait_ms != Some(0)).then_some(place), async move {
+            let guard = beside(acquiring, reporting).await?;
+            Ok(Done::Granted(Granted::new(guard, has_permits, extras.release_requests).await))
         });
     }
 
@@ -148,24 +150,43 @@ impl Pipe {
 
     pub(super) async fn granted(&mut self, id: &Value, granted: Granted) {
         let Granted { guard, slots, release_requests } = granted;
-        let (key, token) = (guard.key().to_owned(), guard.token().0);
-        let mut reply = json!({
-            "ok": true,
-            "key": key,
-            "token": token,
-            "floor": guard.floor().0,
-            "remaining_ms": guard.remaining().as_millis() as u64,
-        });
-        json::put_mode(&mut reply, guard.mode());
-        if let Some(slots) = slots {
-            reply["slots"] = slots.into();
-        }
+        let holds = guard.holds().into_iter().map(|(key, token)| (key.to_owned(), token.0));
+        let holds: Vec<(String, u64)> = holds.collect();
+        let (first, token) = holds.first().cloned().unwrap_or_default();
+        let remaining_ms = guard.remaining().as_millis() as u64;
+        let mut reply = json!({ "ok": true, "token": token, "remaining_ms": remaining_ms });
         let asked = release_requests.then(|| guard.release_requests());
-        self.keep(guard);
+        // Later requests name the hold of an `acquire` by its key, and that of an `acquire_all` by its token.
+        if guard.as_single().is_some() {
+            let guard = guard.into_single();
+            (reply["key"], reply["floor"]) = (first.into(), guard.floor().0.into());
+            json::put_mode(&mut reply, guard.mode());
+            if let Some(slots) = slots.into_iter().next() {
+                reply["slots"] = slots.into();
+            }
+            self.keep(guard);
+        } else {
+            reply["holds"] =
+                holds.iter().map(|(key, token)| json!({ "key": key, "token": token })).collect();
+            for (part, slots) in
+                slots.into_iter().enumerate().filter(|(_, slots)| !slots.is_empty())
+            {
+                reply["holds"][part]["slots"] = slots.into();
+            }
+            self.keep_group((token, first), guard);
+        }
         self.reply(id, reply).await;
         if let Some(asked) = asked {
-            self.hear_release_requests(vec![(key, token)], asked.map(|one| vec![one])).await;
+            self.hear_release_requests(holds, asked).await;
         }
+    }
+
+    fn keep_group(&mut self, (token, first): (u64, String), guard: MultiGuard) {
+        // All keys are lost together, so one task reports for all of them.
+        tokio::spawn(tell_changes(first.clone(), guard.monitor(), self.out.clone()));
+        // The loss of these holds has been reported already.
+        self.groups.retain(|_, group| !matches!(group.state(), HoldState::Lost(_)));
+        self.groups.insert((token, first), guard);
     }
 
     fn keep(&mut self, guard: Guard) {
@@ -204,33 +225,6 @@ impl Pipe {
         for guard in guards {
             self.keep(guard);
         }
-        self.reply(id, reply).await;
-        if let Some(asked) = asked {
-            self.hear_release_requests(holds, asked).await;
-        }
-    }
-
-    pub(super) async fn granted_all(&mut self, id: &Value, granted: GrantedAll) {
-        let GrantedAll { guard, slots, release_requests } = granted;
-        let holds = guard.holds().into_iter().map(|(key, token)| (key.to_owned(), token.0));
-        let holds: Vec<(String, u64)> = holds.collect();
-        let (first, token) = holds.first().cloned().unwrap_or_default();
-        let each = holds.iter().map(|(key, token)| json!({ "key": key, "token": token }));
-        let mut reply = json!({
-            "ok": true,
-            "token": token,
-            "holds": each.collect::<Vec<_>>(),
-            "remaining_ms": guard.remaining().as_millis() as u64,
-        });
-        for (part, slots) in slots.into_iter().enumerate().filter(|(_, slots)| !slots.is_empty()) {
-            reply["holds"][part]["slots"] = slots.into();
-        }
-        // All keys are lost together, so one task reports for all of them.
-        tokio::spawn(tell_changes(first.clone(), guard.monitor(), self.out.clone()));
-        let asked = release_requests.then(|| guard.release_requests());
-        // The loss of these holds has been reported already.
-        self.groups.retain(|_, group| !matches!(group.state(), HoldState::Lost(_)));
-        self.groups.insert((token, first), guard);
         self.reply(id, reply).await;
         if let Some(asked) = asked {
             self.hear_release_requests(holds, asked).await;

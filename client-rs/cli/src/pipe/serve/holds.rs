@@ -127,7 +127,8 @@ impl Pipe {
         let client = self.client.clone();
         self.spawn(id, None, async move {
             let guard = client.take_over(&handover).await?;
-            Ok(Done::Granted(Granted::new(guard, false).await))
+            let has_permits = guard.mode().permit_count().is_some();
+            Ok(Done::Granted(Granted::new(guard.into(), has_permits, false).await))
         });
         Ok(())
     }
