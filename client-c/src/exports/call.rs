@@ -9,7 +9,7 @@ use crate::ffi::handle::{self, Handle, Kind};
 use crate::ffi::layout::Layout;
 use crate::ffi::structs::{AnswerReport, ErrorReport};
 use crate::ffi::time::TimeLimit;
-use crate::objects::{Call, Object, Request};
+use crate::objects::{Call, Client, Request};
 
 /// Runs an exported function that waits for a request's confirmation.
 pub(super) fn confirm(
@@ -37,7 +37,7 @@ pub(super) fn begin(
 }
 
 /// Like `begin`, for a request that ends an object.
-pub(super) fn begin_ending<T: Kind<Entity = Object>>(
+pub(super) fn begin_ending<T: Kind + AsRef<Arc<Client>>>(
     object: Handle<T>,
     (user, call): (*mut c_void, *mut Handle<Call>),
     error: *mut ErrorReport,

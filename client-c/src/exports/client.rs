@@ -81,7 +81,7 @@ extern "C" fn leasehold_open_env(
 
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_fd(client: Handle<Client>) -> c_int {
-    let fd = panic::caught(|| objects::fd(handle::find(client).ok()?.as_ref()));
+    let fd = panic::caught(|| handle::find(client).ok()?.fd());
     fd.ok().flatten().unwrap_or(-1)
 }
 

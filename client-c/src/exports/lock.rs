@@ -8,7 +8,7 @@ use crate::ffi::handle::{self, Handle};
 use crate::ffi::structs::ErrorReport;
 use crate::ffi::time::TimeLimit;
 use crate::ffi::{border, options, panic};
-use crate::objects::{self, Call, Lock, Request};
+use crate::objects::{Call, Lock, Request};
 
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_await(
@@ -45,7 +45,8 @@ extern "C" fn leasehold_begin_release(
     let code =
         call::begin_ending(lock, (user, call), error, |lock| released.insert(lock).begin_release());
     // A close may have crossed this call.
-    let _ = panic::caught(|| released.map(|lock| objects::note_release(&lock, TimeLimit::NOW)));
+    let _ =
+        panic::caught(|| released.map(|lock| lock.client.note_release(lock.id, TimeLimit::NOW)));
     code
 }
 

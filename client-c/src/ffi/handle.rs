@@ -4,6 +4,7 @@
 //! slot of 20 bits. So an old, invented or mixed-up handle finds another number in its slot, or
 //! none. Reading never waits (`slot`); a reader keeps what it found alive while it uses it.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -50,21 +51,23 @@ pub(crate) trait Entity: Clone + 'static {
     fn table() -> &'static Table<Self>;
     /// The id of the client that it belongs to.
     fn owner(&self) -> u64;
+    fn as_any(&self) -> &dyn Any;
+    fn into_any(self) -> Arc<dyn Any + Send + Sync>;
 }
 
 /// One kind of object.
-pub(crate) trait Kind: Sized {
+pub(crate) trait Kind: Any + Send + Sync {
     type Entity: Entity;
     /// The handle's top bits; never 0.
     const TAG: u64;
     const NAME: &'static str;
     fn wrap(this: Arc<Self>) -> Self::Entity;
-    fn find(object: &Self::Entity) -> Option<&Arc<Self>>;
 }
 
 struct Entry<E> {
     /// See `fork::depth`.
     process: u32,
+    owner: u64,
     object: E,
 }
 
@@ -192,7 +195,8 @@ pub(crate) fn insert<T: Kind>(make: impl FnOnce(u64) -> T) -> Result<Arc<T>, Fai
     let (index, generation) = free.take()?;
     let id = T::TAG << (GENERATION_BITS + SLOT_BITS) | generation << SLOT_BITS | index as u64;
     let object = Arc::new(make(id));
-    let entry = Entry { process: fork::depth(), object: T::wrap(Arc::clone(&object)) };
+    let entity = T::wrap(Arc::clone(&object));
+    let entry = Entry { process: fork::depth(), owner: entity.owner(), object: entity };
     T::Entity::table().allocate(index).fill(id, entry);
     Ok(object)
 }
@@ -201,20 +205,20 @@ pub(crate) fn insert<T: Kind>(make: impl FnOnce(u64) -> T) -> Result<Arc<T>, Fai
 pub(crate) fn peek<T: Kind, R>(handle: Handle<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
     T::Entity::table().slot_of(handle.id)?.peek(handle.id, |entry| {
         (entry.process == fork::depth()).then_some(())?;
-        T::find(&entry.object).map(|object| read(object))
+        entry.object.as_any().downcast_ref().map(read)
     })?
 }
 
 /// The object of a handle, whatever its client's state is.
 pub(crate) fn find<T: Kind>(handle: Handle<T>) -> Result<Arc<T>, Failure> {
     let entry = T::Entity::table().slot_of(handle.id).and_then(|slot| slot.get(handle.id));
-    let found = entry.as_deref().and_then(|entry| Some((entry, T::find(&entry.object)?)));
-    let Some((entry, object)) = found else { return Err(bad(handle)) };
+    let Some(entry) = entry else { return Err(bad(handle)) };
+    let object = entry.object.clone().into_any().downcast().map_err(|_| bad(handle))?;
     if entry.process != fork::depth() {
         return Err(Failure::of(error::FORKED));
     }
-    panic::serve(entry.object.owner());
-    Ok(Arc::clone(object))
+    panic::serve(entry.owner);
+    Ok(object)
 }
 
 /// Takes an object out of the table. Only one caller gets it.
@@ -239,7 +243,7 @@ fn objects_of<E: Entity>(owner: u64, take: impl Fn(u64, &E) -> bool) -> Vec<E> {
     let object = |index| {
         let slot = E::table().slot(index)?;
         let id = slot.id();
-        let entry = slot.get(id).filter(|entry| entry.object.owner() == owner)?;
+        let entry = slot.get(id).filter(|entry| entry.owner == owner)?;
         take(id, &entry.object).then(|| entry.object.clone())
     };
     (0..used).filter_map(object).collect()

@@ -100,11 +100,10 @@ impl<S: Queued> Events<S> {
         }
     }
 
-    /// Forgets a source.
-    pub(crate) fn remove(&self, source: &S) {
+    /// Forgets the source that has this ticket.
+    pub(crate) fn remove(&self, ticket: &Ticket) {
         let mut queue = self.queue();
-        let ticket = source.ticket().0.swap(0, Ordering::Relaxed);
-        let removed = queue.sources.remove(&ticket);
+        let removed = queue.sources.remove(&ticket.0.swap(0, Ordering::Relaxed));
         self.signal(&mut queue);
         drop(queue);
         // Only now: if it was the last owner, a destructor runs.

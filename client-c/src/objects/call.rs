@@ -8,8 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::answer::Answer;
 use super::client::Client;
-use super::dispatch::Source;
-use super::kinds::Object;
+use super::kinds::{Object, Source, kind};
 use super::request::Request;
 use crate::ffi::error::{self, Failure};
 use crate::ffi::events::{Event, EventKind};
@@ -41,18 +40,46 @@ enum Phase {
     Over,
 }
 
+kind!(Call, 0x3, "call");
+
+impl Object for Call {
+    fn owner(&self) -> u64 {
+        self.client.id
+    }
+
+    fn break_off(self: Arc<Self>) {
+        self.settle(Err(Failure::of(error::LIBRARY_FAULT)));
+    }
+}
+
+impl Source for Call {
+    fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    fn id_and_user(&self) -> (u64, usize) {
+        (self.id, self.user)
+    }
+
+    fn take_events(&self) -> Vec<Event> {
+        let Phase::Answered(answer) = &self.state().phase else { return Vec::new() };
+        let code = answer.as_ref().err().map_or(0, |failure| failure.code.0);
+        vec![Event { code, ..Event::new(EventKind::Answered) }]
+    }
+}
+
 impl Call {
     pub(crate) fn begin(user: usize, request: Request) -> Result<Handle<Self>, Failure> {
         Ok(Self::new(&request.client, user)?.follow(request))
     }
 
     /// Like `begin`, for a request that ends an object. If no call can be made, the object stays.
-    pub(crate) fn begin_ending<T: Kind<Entity = Object>>(
+    pub(crate) fn begin_ending<T: Kind + AsRef<Arc<Client>>>(
         user: usize,
         object: Handle<T>,
         request: impl FnOnce(Arc<T>) -> Request,
     ) -> Result<Handle<Self>, Failure> {
-        let call = Self::new(T::wrap(handle::find(object)?).client(), user)?;
+        let call = Self::new(T::as_ref(&*handle::find(object)?), user)?;
         let object = handle::remove(object).inspect_err(|_| call.end())?;
         Ok(call.follow(request(object)))
     }
@@ -93,16 +120,10 @@ impl Call {
         state.phase = Phase::Answered(answer);
         if state.awaiting == 0 {
             // Under the state's lock, so that an end leaves nothing in the queue.
-            return self.client.events.push(Source::Call(Arc::clone(self)));
+            return self.client.events.push(Arc::<Self>::clone(self));
         }
         drop(state);
         self.answered.notify_all();
-    }
-
-    pub(crate) fn take_events(&self) -> Vec<Event> {
-        let Phase::Answered(answer) = &self.state().phase else { return Vec::new() };
-        let code = answer.as_ref().err().map_or(0, |failure| failure.code.0);
-        vec![Event { code, ..Event::new(EventKind::Answered) }]
     }
 
     /// Follows the close of its client, which the call outlasts.
@@ -128,7 +149,7 @@ impl Call {
         if is_awaited {
             self.answered.notify_all();
         }
-        self.client.events.remove(&Source::Call(Arc::clone(self)));
+        self.client.events.remove(&self.ticket);
         let _ = handle::remove(Handle::<Self>::of(self.id));
         phase
     }

@@ -1,19 +1,20 @@
 //! `Client`: a connection to a cluster with its thread, and what all calls for it share.
 
+use std::collections::BTreeSet;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use leasehold::Config;
 use leasehold::blocking::Worker;
 use leasehold::error::ErrorCode;
+use tokio::sync::Notify;
 
-use super::close::Outlasting;
-use super::dispatch::Source;
-use super::expiry::{self, Expiry};
+use super::expiry::Expiry;
 use super::keep_alive::KeepAlive;
-use super::kinds::Object;
+use super::kinds::{Object, Source, kind};
 use super::task::Tasks;
 use crate::ffi::error::{self, Failure};
 use crate::ffi::handle::{self, Handle, Kind};
@@ -26,14 +27,34 @@ pub(crate) struct Client {
     pub(crate) api: leasehold::Client,
     pub(crate) worker: Arc<Worker>,
     pub(crate) tasks: Arc<Tasks>,
-    pub(crate) events: Events<Source>,
+    pub(crate) events: Events<Arc<dyn Source>>,
     pub(crate) expiry: Arc<Expiry>,
     pub(crate) keep_alive: Arc<KeepAlive>,
     pub(crate) closed: AtomicBool,
-    /// See `close`.
     pub(crate) outlasting: Outlasting,
     /// What a panic of this library said.
     fault: OnceLock<String>,
+}
+
+/// The locks that other threads were using when their client was closed.
+#[derive(Default)]
+pub(crate) struct Outlasting {
+    ids: Mutex<BTreeSet<u64>>,
+    pub(super) are_released: Notify,
+}
+
+impl Outlasting {
+    pub(super) fn ids(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+kind!(Client, 0xc, "client");
+
+impl Object for Client {
+    fn owner(&self) -> u64 {
+        self.id
+    }
 }
 
 impl Client {
@@ -54,7 +75,7 @@ impl Client {
         })?;
         let (id, sentinel) = (client.id, Sentinel(Arc::downgrade(&client)));
         let tasks = Arc::clone(&client.tasks);
-        let checks = expiry::keep_ahead(Arc::downgrade(&client), Arc::clone(&client.expiry));
+        let checks = keep_ahead(Arc::downgrade(&client), Arc::clone(&client.expiry));
         client.worker.runtime().spawn(async move {
             let _sentinel = sentinel;
             panic::serve(id);
@@ -62,6 +83,35 @@ impl Client {
         });
         client.worker.runtime().spawn(checks);
         Ok(Handle::of(id))
+    }
+
+    fn objects(&self) -> impl Iterator<Item = Arc<dyn Object>> {
+        handle::all_of(self.id).into_iter()
+    }
+
+    /// See `leasehold_fd`.
+    pub(crate) fn fd(&self) -> Option<RawFd> {
+        self.expiry.fd(&self.events)
+    }
+
+    /// Reports the locks that have run out.
+    pub(crate) fn check_expiry(&self) {
+        self.expiry
+            .check(&self.events, || self.objects().filter_map(Object::remaining_or_report_loss));
+    }
+
+    /// Follows the release of each lock. If that has outlasted a close, waits for the cluster's confirmation.
+    #[inline]
+    pub(crate) fn note_release(&self, lock: u64, limit: TimeLimit) {
+        if !self.is_closed() || !self.outlasting.ids().contains(&lock) {
+            return;
+        }
+        // The caller hears of the loss, and an unconfirmed lock expires by itself.
+        let _ = self.await_close(limit, self.api.clone().close());
+        let mut outlasting = self.outlasting.ids();
+        if outlasting.remove(&lock) && outlasting.is_empty() {
+            self.outlasting.are_released.notify_one();
+        }
     }
 
     /// See `leasehold_keep_alive`.
@@ -196,18 +246,17 @@ struct Sentinel(Weak<Client>);
 impl Drop for Sentinel {
     fn drop(&mut self) {
         if let Some(client) = self.0.upgrade().filter(|client| client.is_broken()) {
-            handle::all_of(client.id).iter().for_each(break_off);
+            client.objects().for_each(Object::break_off);
             client.events.interrupt();
         }
     }
 }
 
-fn break_off(object: &Object) {
-    match object {
-        Object::Lock(lock) => lock.break_off(),
-        Object::Watch(watch) => watch.break_off(),
-        Object::Group(group) => group.end(Err(Failure::of(error::LIBRARY_FAULT))),
-        Object::Call(call) => call.settle(Err(Failure::of(error::LIBRARY_FAULT))),
-        Object::Client(_) | Object::Session(_) => {}
+/// Keeps the client's `Expiry` ahead of the clock. Runs on the client's thread.
+async fn keep_ahead(client: Weak<Client>, expiry: Arc<Expiry>) {
+    loop {
+        expiry.next_check().await;
+        let Some(client) = client.upgrade() else { return };
+        client.check_expiry();
     }
 }

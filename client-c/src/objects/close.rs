@@ -1,36 +1,23 @@
 //! The end of a client. Its thread stays for as long as a lock that outlasts the close does.
 
-use std::collections::BTreeSet;
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Notify;
-
+use super::call::Call;
 use super::client::Client;
+use super::group::Group;
 use super::hold::Owned;
 use super::kinds::Object;
 use super::lock::Lock;
+use super::watch::Watch;
 use crate::ffi::error::Failure;
-use crate::ffi::handle;
+use crate::ffi::handle::{self, Entity as _};
 use crate::ffi::time::TimeLimit;
 
 /// How long the thread goes on to give back what was not confirmed in time.
 const LINGER: Duration = Duration::from_secs(1);
-
-/// The locks that other threads were using when their client was closed.
-#[derive(Default)]
-pub(crate) struct Outlasting {
-    ids: Mutex<BTreeSet<u64>>,
-    are_released: Notify,
-}
-
-impl Outlasting {
-    fn ids(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 pub(crate) fn close(client: &Arc<Client>, limit: TimeLimit) -> Result<(), Failure> {
     // A release on another thread must not find this set before it is complete.
@@ -50,7 +37,7 @@ pub(crate) fn close(client: &Arc<Client>, limit: TimeLimit) -> Result<(), Failur
     objects.extend(ended);
     let mut longest_ttl = Duration::ZERO;
     for object in handle::all_of(client.id) {
-        if let (Object::Lock(lock), Some(ttl)) = (&object, ttl_if_outlasting(&object)) {
+        if let Some((lock, ttl)) = as_lock(&object).zip(ttl_if_outlasting(&object)) {
             lock.stop_following();
             outlasting.insert(lock.id);
             longest_ttl = longest_ttl.max(ttl);
@@ -88,45 +75,32 @@ async fn stay(client: Arc<Client>, ttl: Duration) {
     stop_thread(&client, false);
 }
 
-/// Follows the release of each lock. If that has outlasted a close, waits for the cluster's confirmation.
-#[inline]
-pub(crate) fn note_release(lock: &Lock, limit: TimeLimit) {
-    let client = &lock.client;
-    if !client.is_closed() || !client.outlasting.ids().contains(&lock.id) {
-        return;
-    }
-    // The caller hears of the loss, and an unconfirmed lock expires by itself.
-    let _ = client.await_close(limit, client.api.clone().close());
-    let mut outlasting = client.outlasting.ids();
-    if outlasting.remove(&lock.id) && outlasting.is_empty() {
-        client.outlasting.are_released.notify_one();
-    }
-}
-
 /// Only the program ends a call, so that it learns the outcome.
-fn may_go(object: &Object) -> bool {
-    let Object::Call(call) = object else { return true };
+fn may_go(object: &Arc<dyn Object>) -> bool {
+    let Ok(call) = Arc::clone(object).into_any().downcast::<Call>() else { return true };
     call.cut_off();
     false
 }
 
-fn is_granted(object: &Object) -> bool {
-    matches!(object, Object::Lock(lock) if lock.hold().is_some())
+fn as_lock(object: &Arc<dyn Object>) -> Option<&Lock> {
+    object.as_any().downcast_ref()
 }
 
-fn ttl_if_outlasting(object: &Object) -> Option<Duration> {
-    let Object::Lock(lock) = object else { return None };
-    let monitor = &lock.hold()?.monitor;
+fn is_granted(object: &Arc<dyn Object>) -> bool {
+    as_lock(object).is_some_and(|lock| lock.hold().is_some())
+}
+
+fn ttl_if_outlasting(object: &Arc<dyn Object>) -> Option<Duration> {
+    let monitor = &as_lock(object)?.hold()?.monitor;
     monitor.has_outlasted_close().then(|| monitor.ttl())
 }
 
 /// Ends an object of a closed client, and wakes the threads that wait for it. Returns what it held.
-fn end(object: &Object) -> Option<Owned> {
-    match object {
-        Object::Lock(lock) => return lock.end_with_client(),
-        Object::Watch(watch) => watch.stop(),
-        Object::Group(group) => group.leave(),
-        Object::Client(_) | Object::Session(_) | Object::Call(_) => {}
+fn end(object: &Arc<dyn Object>) -> Option<Owned> {
+    if let Some(watch) = object.as_any().downcast_ref::<Watch>() {
+        watch.stop();
+    } else if let Some(group) = object.as_any().downcast_ref::<Group>() {
+        group.leave();
     }
-    None
+    as_lock(object)?.end_with_client()
 }

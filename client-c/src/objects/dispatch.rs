@@ -3,69 +3,13 @@
 //! A lock tells what has changed since it was last asked, and a watch pauses until what it has was taken. So a
 //! program that asks late costs no memory.
 
-use std::sync::Arc;
-
-use super::call::Call;
 use super::client::Client;
-use super::expiry;
-use super::group::Group;
 use super::lock::Lock;
-use super::watch::Watch;
 use crate::ffi::error::{self, Failure};
 use crate::ffi::events::{Event, EventKind};
 use crate::ffi::fork;
 use crate::ffi::handle::{self, Handle};
-use crate::ffi::queue::{Queued, Ticket};
 use crate::ffi::time::{Time, TimeLimit};
-
-/// What has events.
-#[derive(Clone)]
-pub(crate) enum Source {
-    Lock(Arc<Lock>),
-    Watch(Arc<Watch>),
-    Group(Arc<Group>),
-    Call(Arc<Call>),
-}
-
-impl Source {
-    fn take(&self) -> Vec<Event> {
-        match self {
-            Self::Lock(lock) => lock.take_events(),
-            Self::Watch(watch) => watch.take_events(),
-            Self::Group(group) => group.take_events(),
-            Self::Call(call) => call.take_events(),
-        }
-    }
-
-    fn id_and_user(&self) -> (u64, usize) {
-        match self {
-            Self::Lock(lock) => (lock.id, lock.user),
-            Self::Watch(watch) => (watch.id, watch.user),
-            Self::Group(group) => (group.id, group.user),
-            Self::Call(call) => (call.id, call.user),
-        }
-    }
-
-    /// The program has released it, so it wants no more of its events.
-    fn is_over(&self) -> bool {
-        match self {
-            Self::Lock(lock) => lock.is_over(),
-            Self::Watch(watch) => watch.is_over(),
-            Self::Group(_) | Self::Call(_) => false,
-        }
-    }
-}
-
-impl Queued for Source {
-    fn ticket(&self) -> &Ticket {
-        match self {
-            Self::Lock(lock) => &lock.ticket,
-            Self::Watch(watch) => &watch.ticket,
-            Self::Group(group) => &group.ticket,
-            Self::Call(call) => &call.ticket,
-        }
-    }
-}
 
 /// See `leasehold_dispatch`. `report` gets each event, the id of its source, and that one's `user`.
 pub(crate) fn dispatch(
@@ -87,7 +31,7 @@ pub(crate) fn dispatch(
     for _ in 0..waiting {
         let Some(source) = client.events.pop() else { break };
         let (id, user) = source.id_and_user();
-        for event in source.take() {
+        for event in source.take_events() {
             if source.is_over() {
                 break;
             }
@@ -110,7 +54,7 @@ fn wait_for_events(client: &Client, limit: TimeLimit) -> usize {
     let until = Time::after(limit);
     loop {
         if client.expiry.is_due() {
-            expiry::check(client);
+            client.check_expiry();
         }
         match client.events.wait(until, || client.expiry.due()) {
             Some(waiting) => return waiting,

@@ -6,7 +6,7 @@
 
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use rustix::event::{EventfdFlags, epoll, eventfd};
@@ -16,9 +16,7 @@ use rustix::time::{
 };
 use tokio::sync::Notify;
 
-use super::client::Client;
-use super::kinds::Object;
-use crate::ffi::handle;
+use crate::ffi::queue::{Events, Queued};
 use crate::ffi::time::{Time, TimeLimit};
 
 /// A check visits every handle, so checks are at least half of this apart. In return, a loss can be
@@ -57,17 +55,61 @@ impl Expiry {
         self.due().left().is_zero()
     }
 
+    /// See `leasehold_fd`.
+    pub(crate) fn fd(&self, events: &Events<impl Queued>) -> Option<RawFd> {
+        let mut descriptor = self.descriptor();
+        if descriptor.is_none() {
+            *descriptor = Descriptor::new(events).ok().inspect(|it| it.ring_at(self.due()));
+        }
+        descriptor.as_ref().map(|descriptor| descriptor.epoll.as_raw_fd())
+    }
+
+    /// Notes a lock that was just granted. Most locks end later than `due`, and then nothing is woken.
+    pub(crate) fn granted(&self, events: &Events<impl Queued>, remaining: Duration) {
+        let end = end_of(remaining);
+        self.grants.fetch_add(1, Ordering::SeqCst);
+        if self.due.fetch_min(end.0, Ordering::SeqCst) > end.0 {
+            self.announce(events);
+        }
+    }
+
+    /// Moves `due` to the end of the next lock. `remaining` finds out how long each lock lasts.
+    pub(crate) fn check<I>(&self, events: &Events<impl Queued>, remaining: impl FnOnce() -> I)
+    where
+        I: Iterator<Item = Duration>,
+    {
+        let grants = self.grants.load(Ordering::SeqCst);
+        self.due.store(remaining().map(end_of).min().unwrap_or(Time::NEVER).0, Ordering::SeqCst);
+        if self.grants.load(Ordering::SeqCst) != grants {
+            self.due.fetch_min(end_of(Duration::ZERO).0, Ordering::SeqCst);
+        }
+        self.announce(events);
+    }
+
+    /// Resolves when half of the time until `due` has passed.
+    pub(crate) async fn next_check(&self) {
+        let half = || self.due().left().0.map_or(Duration::MAX, |left| left / 2);
+        while tokio::time::timeout(half(), self.has_moved.notified()).await.is_ok() {}
+    }
+
+    /// Tells everybody who waits for `due` that it has moved.
+    fn announce(&self, events: &Events<impl Queued>) {
+        self.descriptor().iter().for_each(|descriptor| descriptor.ring_at(self.due()));
+        events.wake_sleeper();
+        self.has_moved.notify_one();
+    }
+
     fn descriptor(&self) -> MutexGuard<'_, Option<Descriptor>> {
         self.descriptor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Descriptor {
-    fn new(client: &Client) -> rustix::io::Result<Self> {
+    fn new(events: &Events<impl Queued>) -> rustix::io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        add(&epoll, client.events.watched())?;
+        add(&epoll, events.watched())?;
         add(&epoll, &timer)?;
         Ok(Self { epoll, timer })
     }
@@ -103,59 +145,6 @@ fn add(epoll: &OwnedFd, source: impl AsFd) -> rustix::io::Result<()> {
     epoll::add(epoll, source, epoll::EventData::new_u64(0), epoll::EventFlags::IN)
 }
 
-/// See `leasehold_fd`.
-pub(crate) fn fd(client: &Client) -> Option<RawFd> {
-    let mut descriptor = client.expiry.descriptor();
-    if descriptor.is_none() {
-        *descriptor = Descriptor::new(client).ok().inspect(|it| it.ring_at(client.expiry.due()));
-    }
-    descriptor.as_ref().map(|descriptor| descriptor.epoll.as_raw_fd())
-}
-
-/// Notes a lock that was just granted. Most locks end later than `due`, and then nothing is woken.
-pub(crate) fn granted(client: &Client, remaining: Duration) {
-    let (expiry, end) = (&client.expiry, end_of(remaining));
-    expiry.grants.fetch_add(1, Ordering::SeqCst);
-    if expiry.due.fetch_min(end.0, Ordering::SeqCst) > end.0 {
-        announce(client);
-    }
-}
-
-/// Reports the locks that have run out, and moves `due` to the end of the next one.
-pub(crate) fn check(client: &Client) {
-    let expiry = &client.expiry;
-    let grants = expiry.grants.load(Ordering::SeqCst);
-    let objects: Vec<Object> = handle::all_of(client.id);
-    let ends = objects.iter().filter_map(|object| match object {
-        Object::Lock(lock) => lock.remaining_or_report_loss().map(end_of),
-        _ => None,
-    });
-    expiry.due.store(ends.min().unwrap_or(Time::NEVER).0, Ordering::SeqCst);
-    if expiry.grants.load(Ordering::SeqCst) != grants {
-        expiry.due.fetch_min(end_of(Duration::ZERO).0, Ordering::SeqCst);
-    }
-    announce(client);
-}
-
-/// Tells everybody who waits for `due` that it has moved.
-fn announce(client: &Client) {
-    let expiry = &client.expiry;
-    expiry.descriptor().iter().for_each(|descriptor| descriptor.ring_at(expiry.due()));
-    client.events.wake_sleeper();
-    expiry.has_moved.notify_one();
-}
-
 fn end_of(remaining: Duration) -> Time {
     Time::after(TimeLimit(Some(remaining.max(CHECK_AHEAD_MIN))))
-}
-
-/// Checks the locks whenever half of the time until `due` has passed. Runs on the client's thread.
-pub(crate) async fn keep_ahead(client: Weak<Client>, expiry: Arc<Expiry>) {
-    loop {
-        let half = expiry.due().left().0.map_or(Duration::MAX, |left| left / 2);
-        if tokio::time::timeout(half, expiry.has_moved.notified()).await.is_err() {
-            let Some(client) = client.upgrade() else { return };
-            check(&client);
-        }
-    }
 }

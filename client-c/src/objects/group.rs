@@ -6,8 +6,8 @@ use leasehold::group::Worker;
 use tokio::sync::Notify;
 
 use super::client::Client;
-use super::dispatch::Source;
 use super::hold::{Owned, Pending};
+use super::kinds::{Object, Source, kind};
 use super::lock::Lock;
 use crate::ffi::error::{self, Failure};
 use crate::ffi::events::{Event, EventKind, Text};
@@ -25,6 +25,34 @@ pub(crate) struct Group {
     leaves: Notify,
     /// Its only event, until that is reported.
     left: Mutex<Option<Event>>,
+}
+
+kind!(Group, 0x9, "group");
+
+impl Object for Group {
+    fn owner(&self) -> u64 {
+        self.client.id
+    }
+
+    fn break_off(self: Arc<Self>) {
+        self.end(Err(Failure::of(error::LIBRARY_FAULT)));
+    }
+}
+
+impl Source for Group {
+    fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    fn id_and_user(&self) -> (u64, usize) {
+        (self.id, self.user)
+    }
+
+    fn take_events(&self) -> Vec<Event> {
+        let left = self.left.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // This report is its end.
+        Vec::from_iter(left.filter(|_| handle::remove(Handle::<Self>::of(self.id)).is_ok()))
+    }
 }
 
 impl Group {
@@ -62,13 +90,7 @@ impl Group {
         let (key, value) = (self.name.clone(), Text::new(text.as_bytes()));
         let left = Event { code, key, value, ..Event::new(EventKind::Left) };
         *self.left.lock().unwrap_or_else(PoisonError::into_inner) = Some(left);
-        self.client.events.push(Source::Group(Arc::clone(self)));
-    }
-
-    pub(crate) fn take_events(&self) -> Vec<Event> {
-        let left = self.left.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // This report is its end.
-        Vec::from_iter(left.filter(|_| handle::remove(Handle::<Self>::of(self.id)).is_ok()))
+        self.client.events.push(Arc::<Self>::clone(self));
     }
 
     /// Makes a lock of each partition, until the worker must leave.

@@ -1,73 +1,82 @@
-//! The kinds of object that have handles.
+//! What a client knows of its objects, whatever their kind.
 
+use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::call::Call;
-use super::client::Client;
-use super::group::Group;
-use super::lock::Lock;
-use super::session::Session;
-use super::watch::Watch;
-use crate::ffi::handle::{Entity, Kind, Table};
+use crate::ffi::events::Event;
+use crate::ffi::handle::{Entity, Table};
+use crate::ffi::queue::{Queued, Ticket};
 
 /// What a handle can stand for.
-#[derive(Clone)]
-pub(crate) enum Object {
-    Client(Arc<Client>),
-    Session(Arc<Session>),
-    Lock(Arc<Lock>),
-    Watch(Arc<Watch>),
-    Group(Arc<Group>),
-    Call(Arc<Call>),
-}
+pub(crate) trait Object: Any + Send + Sync {
+    /// Returns the id of its client.
+    fn owner(&self) -> u64;
 
-impl Object {
-    pub(crate) fn client(&self) -> &Arc<Client> {
-        match self {
-            Self::Client(client) => client,
-            Self::Session(session) => &session.client,
-            Self::Lock(lock) => &lock.client,
-            Self::Watch(watch) => &watch.client,
-            Self::Group(group) => &group.client,
-            Self::Call(call) => &call.client,
-        }
+    /// The client's thread has ended because of a fault. Everybody who waits must hear of that.
+    fn break_off(self: Arc<Self>) {}
+
+    /// Returns how long a granted lock lasts. If it has run out, makes sure that this is reported.
+    fn remaining_or_report_loss(self: Arc<Self>) -> Option<Duration> {
+        None
     }
 }
 
-impl Entity for Object {
+/// An object that has events.
+pub(crate) trait Source: Send + Sync {
+    fn ticket(&self) -> &Ticket;
+
+    /// Returns its handle's id, and the program's `user`.
+    fn id_and_user(&self) -> (u64, usize);
+
+    /// Takes what the program was not told yet.
+    fn take_events(&self) -> Vec<Event>;
+
+    /// Whether the program has ended it, and so wants no more of its events.
+    fn is_over(&self) -> bool {
+        false
+    }
+}
+
+impl Entity for Arc<dyn Object> {
     #[inline]
     fn table() -> &'static Table<Self> {
-        static TABLE: Table<Object> = Table::new();
+        static TABLE: Table<Arc<dyn Object>> = Table::new();
         &TABLE
     }
 
-    #[inline]
     fn owner(&self) -> u64 {
-        self.client().id
+        Object::owner(&**self)
+    }
+
+    #[inline]
+    fn as_any(&self) -> &dyn Any {
+        &**self
+    }
+
+    #[inline]
+    fn into_any(self) -> Arc<dyn Any + Send + Sync> {
+        self
     }
 }
 
-macro_rules! kinds {
-    ($($kind:ident = $tag:literal, $name:literal;)*) => {$(
-        impl Kind for $kind {
-            type Entity = Object;
-            const TAG: u64 = $tag;
-            const NAME: &'static str = $name;
-            fn wrap(this: Arc<Self>) -> Object {
-                Object::$kind(this)
-            }
-            fn find(object: &Object) -> Option<&Arc<Self>> {
-                if let Object::$kind(this) = object { Some(this) } else { None }
-            }
-        }
-    )*};
+impl Queued for Arc<dyn Source> {
+    fn ticket(&self) -> &Ticket {
+        Source::ticket(&**self)
+    }
 }
 
-kinds! {
-    Client = 0xc, "client";
-    Session = 0x5, "session";
-    Lock = 0x1, "lock";
-    Watch = 0xa, "watch";
-    Group = 0x9, "group";
-    Call = 0x3, "call";
+/// Gives a type of object its handles. Each type has another tag.
+macro_rules! kind {
+    ($kind:ident, $tag:literal, $name:literal) => {
+        impl $crate::ffi::handle::Kind for $kind {
+            type Entity = Arc<dyn Object>;
+            const TAG: u64 = $tag;
+            const NAME: &'static str = $name;
+            fn wrap(this: Arc<Self>) -> Arc<dyn Object> {
+                this
+            }
+        }
+    };
 }
+pub(super) use kind;

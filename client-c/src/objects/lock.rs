@@ -4,6 +4,7 @@
 //! them as events unless a thread waits in `leasehold_await`. What the hot calls read
 //! (`hold`) is written once, at the grant, and needs no lock.
 
+use std::future::poll_fn;
 use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -15,16 +16,11 @@ use leasehold::lock::{
     Handover, QueuePosition, QueuePositions, ReleaseRequests, Standby, StandbyChange,
 };
 
-use super::answer::Answer;
 use super::client::Client;
-use super::dispatch::Source;
 use super::hold::{BoxFuture, Hold, Owned, Pending};
-use super::request::Request;
-use super::roll_call::{self, RollCall};
-use super::standby::StandbyEvents;
+use super::kinds::{Object, Source, kind};
+use super::notices::{RollCall, StandbyEvents, Wanted};
 use super::task::{Task, leave_callers_thread};
-use super::wanted::Wanted;
-use super::{close, expiry};
 use crate::ffi::error::{self, Failure};
 use crate::ffi::events::{Event, EventKind, Text};
 use crate::ffi::handle::{self, Handle};
@@ -141,8 +137,7 @@ impl Lock {
 
     /// Releases a lock without waiting, unless that was done before.
     pub(super) fn discard(&self) {
-        let _ =
-            handle::remove(Handle::<Self>::of(self.id)).map(|lock| lock.release(TimeLimit::NOW));
+        let _ = handle::remove(Handle::<Self>::of(self.id)).map(|lock| lock.release_by(drop));
     }
 
     /// The hold, once it was granted. Takes no lock.
@@ -191,7 +186,7 @@ impl Lock {
     }
 
     /// Makes the program's next dispatch take the roll call. Returns false if a thread waits for the grant instead.
-    pub(crate) fn report_roll_call(self: &Arc<Self>) -> bool {
+    fn report_roll_call(self: &Arc<Self>) -> bool {
         let state = self.state();
         let is_reported = state.awaiting == 0;
         // Under the state's lock, so that a release leaves nothing in the queue.
@@ -222,9 +217,27 @@ impl Lock {
             }
         })?;
         drop(state);
-        self.client.events.remove(&self.source());
+        self.client.events.remove(&self.ticket);
         let _ = handle::remove(Handle::<Self>::of(self.id));
         Ok(handover)
+    }
+
+    pub(crate) fn answer_roll_call(&self) {
+        if self.roll_call.take()
+            && let Some(standby) = self.standby()
+        {
+            standby.answer_roll_call();
+        }
+    }
+
+    /// Answers an open roll call, or returns the event that leaves this to the program.
+    fn dispatch_roll_call(&self) -> Option<EventKind> {
+        if self.roll_call.is_event {
+            return (self.roll_call.is_open() && self.hold().is_none())
+                .then_some(EventKind::RollCall);
+        }
+        self.answer_roll_call();
+        None
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -240,12 +253,8 @@ impl Lock {
         }
     }
 
-    fn source(self: &Arc<Self>) -> Source {
-        Source::Lock(Arc::clone(self))
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        matches!(self.state().phase, Phase::Over)
+    fn source(self: &Arc<Self>) -> Arc<dyn Source> {
+        Arc::<Self>::clone(self)
     }
 
     /// The client is closed, and reports no more events. The hold stays until it is released.
@@ -270,16 +279,6 @@ impl Lock {
         if let Phase::Held(owned) = phase { Some(owned) } else { None }
     }
 
-    /// The client's thread has ended because of a fault.
-    pub(crate) fn break_off(self: &Arc<Self>) {
-        let mut state = self.state();
-        if matches!(state.phase, Phase::Waiting(_)) {
-            state.phase = Phase::Failed(Failure::of(error::LIBRARY_FAULT));
-        }
-        self.unlock_and_wake(state);
-        self.client.events.push(self.source());
-    }
-
     /// Takes the outcome of the request. Returns false if nobody wants it any more.
     fn settle(self: &Arc<Self>, outcome: Result<Owned, Failure>) -> bool {
         let mut state = self.state();
@@ -297,27 +296,13 @@ impl Lock {
         };
         let is_awaited = state.awaiting > 0;
         if let Some(hold) = self.hold.get() {
-            expiry::granted(&self.client, hold.monitor.remaining());
+            self.client.expiry.granted(&self.client.events, hold.monitor.remaining());
         }
         self.unlock_and_wake(state);
         if !is_awaited {
             self.client.events.push(self.source());
         }
         true
-    }
-
-    /// Returns how long a granted lock lasts. If it has run out, makes sure that this is reported.
-    pub(crate) fn remaining_or_report_loss(self: &Arc<Self>) -> Option<Duration> {
-        let remaining = self.hold.get()?.monitor.remaining();
-        if !remaining.is_zero() {
-            return Some(remaining);
-        }
-        let state = self.state();
-        // Under the state's lock, so that a release leaves nothing in the queue.
-        if matches!(state.phase, Phase::Held(_)) && state.reported != Reported::Lost {
-            self.client.events.push(self.source());
-        }
-        None
     }
 
     /// Whether the hold is lost, or at risk, and why.
@@ -356,49 +341,6 @@ impl Lock {
         state.asked.push((key.to_owned(), event));
         drop(state);
         self.client.events.push(self.source());
-    }
-
-    /// What the program was not told yet.
-    pub(crate) fn take_events(&self) -> Vec<Event> {
-        let mut events = Vec::from_iter(self.dispatch_roll_call().map(|kind| (kind, 0)));
-        let mut state = self.state();
-        let partition = self.hold.get().and_then(|hold| Some(hold.partition.as_ref()?.0));
-        match &state.phase {
-            // Once: after that, the program may have freed what belongs to the request.
-            Phase::Failed(failure) if state.reported != Reported::Lost => {
-                events.push((EventKind::Failed, failure.code.0));
-                state.reported = Reported::Lost;
-            }
-            Phase::Waiting(_) => events.append(&mut state.standby_events.events),
-            Phase::Failed(_) | Phase::Over => return Vec::new(),
-            Phase::Held(_) => {
-                if state.reported == Reported::Nothing {
-                    events
-                        .push((partition.map_or(EventKind::Granted, |_| EventKind::Partition), 0));
-                    state.reported = Reported::Held;
-                }
-                let (standing, code) = self.standing();
-                if state.reported != standing && state.reported != Reported::Lost {
-                    let kind = match standing {
-                        Reported::AtRisk => EventKind::AtRisk,
-                        Reported::Lost => EventKind::Lost,
-                        Reported::Held | Reported::Nothing => EventKind::Safe,
-                    };
-                    events.push((kind, code));
-                    state.reported = standing;
-                }
-                let wanted = state.wanted.take().filter(|_| standing != Reported::Lost);
-                events.extend(wanted.map(|code| (EventKind::Wanted, code)));
-            }
-        }
-        let (mut asked, is_lost) = (mem::take(&mut state.asked), state.reported == Reported::Lost);
-        drop(state);
-        asked.retain(|_| !is_lost);
-        let token = self.hold.get().map_or(0, |hold| hold.monitor.token().0);
-        let event =
-            |(kind, code)| Event { code, token, key: Text::new(&self.key), ..Event::new(kind) };
-        let events = events.into_iter().map(event).chain(asked.into_iter().map(|(_, event)| event));
-        events.map(|event| Event { partition: partition.unwrap_or(0), ..event }).collect()
     }
 
     fn wait_while<'a>(
@@ -475,56 +417,25 @@ impl Lock {
         };
         state.reported = Reported::Lost;
         drop(state);
-        self.client.events.remove(&self.source());
+        self.client.events.remove(&self.ticket);
         let _ = handle::remove(Handle::<Self>::of(self.id));
         Err(failure)
     }
 
-    /// See `leasehold_release`. The handle is invalid already.
-    pub(crate) fn release(self: &Arc<Self>, limit: TimeLimit) -> Result<(), Failure> {
-        if limit.is_zero() {
-            return self.release_by(drop);
-        }
-        let released = self.begin_release().confirm(limit);
-        close::note_release(self, limit);
-        released
-    }
-
-    /// See `leasehold_abandon`. The handle is invalid already.
-    pub(crate) fn abandon(self: &Arc<Self>) -> Result<(), Failure> {
-        self.release_by(Owned::abandon)
-    }
-
-    /// See `leasehold_restart`.
-    pub(crate) fn restart(partition: Handle<Self>) -> Result<(), Failure> {
-        if handle::find(partition)?.hold().is_none_or(|hold| hold.partition.is_none()) {
-            return Err(Failure::new(ErrorCode::BAD_COMBINATION, "the lock is not a partition"));
-        }
-        handle::remove(partition)?.release_by(Owned::restart)
-    }
-
-    /// Like `release`, without waiting. `end` gives the hold back.
-    fn release_by(self: &Arc<Self>, end: fn(Owned)) -> Result<(), Failure> {
+    /// Releases it without waiting. `end` gives the hold back.
+    pub(super) fn release_by(self: &Arc<Self>, end: fn(Owned)) -> Result<(), Failure> {
         let released = self.stop().map(|owned| owned.into_iter().for_each(end));
-        close::note_release(self, TimeLimit::NOW);
+        self.client.note_release(self.id, TimeLimit::NOW);
         released
-    }
-
-    /// Returns the request that gives the hold back. `close::note_release` must follow its first poll.
-    pub(crate) fn begin_release(self: &Arc<Self>) -> Request {
-        match self.stop() {
-            Ok(Some(owned)) => Request::new(&self.client, owned.release()),
-            stopped => Request::answered(&self.client, stopped.map(|_| Answer::default())),
-        }
     }
 
     /// Withdraws the request, or returns the hold for its release.
-    fn stop(self: &Arc<Self>) -> Result<Option<Owned>, Failure> {
+    pub(super) fn stop(self: &Arc<Self>) -> Result<Option<Owned>, Failure> {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
         let task = state.task.take();
         self.unlock_and_wake(state);
-        self.client.events.remove(&self.source());
+        self.client.events.remove(&self.ticket);
         if self.client.is_broken() {
             mem::forget((phase, task));
             return self.client.check().map(|()| None);
@@ -544,6 +455,98 @@ impl Lock {
     }
 }
 
+kind!(Lock, 0x1, "lock");
+
+impl Object for Lock {
+    fn owner(&self) -> u64 {
+        self.client.id
+    }
+
+    fn break_off(self: Arc<Self>) {
+        let mut state = self.state();
+        if matches!(state.phase, Phase::Waiting(_)) {
+            state.phase = Phase::Failed(Failure::of(error::LIBRARY_FAULT));
+        }
+        self.unlock_and_wake(state);
+        self.client.events.push(self.source());
+    }
+
+    fn remaining_or_report_loss(self: Arc<Self>) -> Option<Duration> {
+        let remaining = self.hold.get()?.monitor.remaining();
+        if !remaining.is_zero() {
+            return Some(remaining);
+        }
+        let state = self.state();
+        // Under the state's lock, so that a release leaves nothing in the queue.
+        if matches!(state.phase, Phase::Held(_)) && state.reported != Reported::Lost {
+            self.client.events.push(self.source());
+        }
+        None
+    }
+}
+
+impl Source for Lock {
+    fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    fn id_and_user(&self) -> (u64, usize) {
+        (self.id, self.user)
+    }
+
+    fn take_events(&self) -> Vec<Event> {
+        let mut events = Vec::from_iter(self.dispatch_roll_call().map(|kind| (kind, 0)));
+        let mut state = self.state();
+        let partition = self.hold.get().and_then(|hold| Some(hold.partition.as_ref()?.0));
+        match &state.phase {
+            // Once: after that, the program may have freed what belongs to the request.
+            Phase::Failed(failure) if state.reported != Reported::Lost => {
+                events.push((EventKind::Failed, failure.code.0));
+                state.reported = Reported::Lost;
+            }
+            Phase::Waiting(_) => events.append(&mut state.standby_events.events),
+            Phase::Failed(_) | Phase::Over => return Vec::new(),
+            Phase::Held(_) => {
+                if state.reported == Reported::Nothing {
+                    events
+                        .push((partition.map_or(EventKind::Granted, |_| EventKind::Partition), 0));
+                    state.reported = Reported::Held;
+                }
+                let (standing, code) = self.standing();
+                if state.reported != standing && state.reported != Reported::Lost {
+                    let kind = match standing {
+                        Reported::AtRisk => EventKind::AtRisk,
+                        Reported::Lost => EventKind::Lost,
+                        Reported::Held | Reported::Nothing => EventKind::Safe,
+                    };
+                    events.push((kind, code));
+                    state.reported = standing;
+                }
+                let wanted = state.wanted.take().filter(|_| standing != Reported::Lost);
+                events.extend(wanted.map(|code| (EventKind::Wanted, code)));
+            }
+        }
+        let (mut asked, is_lost) = (mem::take(&mut state.asked), state.reported == Reported::Lost);
+        drop(state);
+        asked.retain(|_| !is_lost);
+        let token = self.hold.get().map_or(0, |hold| hold.monitor.token().0);
+        let event =
+            |(kind, code)| Event { code, token, key: Text::new(&self.key), ..Event::new(kind) };
+        let events = events.into_iter().map(event).chain(asked.into_iter().map(|(_, event)| event));
+        events.map(|event| Event { partition: partition.unwrap_or(0), ..event }).collect()
+    }
+
+    fn is_over(&self) -> bool {
+        matches!(self.state().phase, Phase::Over)
+    }
+}
+
+impl AsRef<Arc<Client>> for Lock {
+    fn as_ref(&self) -> &Arc<Client> {
+        &self.client
+    }
+}
+
 fn released_meanwhile() -> Failure {
     Failure::new(ErrorCode::CANCELLED, "another thread has released the lock meanwhile")
 }
@@ -558,7 +561,7 @@ async fn follow(
     outcome: BoxFuture<Result<Owned, leasehold::Error>>,
     hears_requests: bool,
 ) {
-    let outcome = roll_call::noting(&lock, outcome).await.map_err(|error| error::from_api(&error));
+    let outcome = noting_roll_calls(&lock, outcome).await.map_err(|error| error::from_api(&error));
     let requests = outcome.as_ref().ok().filter(|_| hears_requests).map(Owned::release_requests);
     if !lock.settle(outcome) {
         return;
@@ -578,6 +581,23 @@ async fn follow(
     while changes.next().await.is_some() {
         lock.client.events.push(lock.source());
     }
+}
+
+/// Waits for the outcome of a request. Only a roll call wakes it earlier.
+async fn noting_roll_calls<T>(lock: &Arc<Lock>, mut outcome: BoxFuture<T>) -> T {
+    let mut was_polled = false;
+    let noted = poll_fn(|context| {
+        let polled = outcome.as_mut().poll(context);
+        let was_woken = mem::replace(&mut was_polled, true) && polled.is_pending();
+        if was_woken && lock.standby().is_some_and(|standby| standby.has_roll_call()) {
+            lock.roll_call.open();
+            if !lock.report_roll_call() {
+                lock.answer_roll_call();
+            }
+        }
+        polled
+    });
+    noted.await
 }
 
 async fn follow_requests(lock: Arc<Lock>, key: String, mut requests: ReleaseRequests) {

@@ -10,6 +10,7 @@ use leasehold::lock::{AcquiringAll, LockEachRequest};
 use super::answer::Answer;
 use super::client::Client;
 use super::hold::{Owned, Pending};
+use super::kinds::{Object, kind};
 use super::lock::Lock;
 use super::request::Request;
 use crate::ffi::error::{self, Failure};
@@ -20,6 +21,20 @@ pub(crate) struct Session {
     pub(crate) client: Arc<Client>,
     pub(crate) api: leasehold::Session,
     is_pool: bool,
+}
+
+kind!(Session, 0x5, "session");
+
+impl Object for Session {
+    fn owner(&self) -> u64 {
+        self.client.id
+    }
+}
+
+impl AsRef<Arc<Client>> for Session {
+    fn as_ref(&self) -> &Arc<Client> {
+        &self.client
+    }
 }
 
 impl Session {

@@ -3,21 +3,13 @@
 //! The first call starts a task on the client's thread, which stores the outcome in the lock and
 //! reports it as an event.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::lock::Lock;
 use crate::ffi::error::{self, Failure};
 use crate::ffi::handle::{self, Handle};
 use crate::ffi::time::TimeLimit;
-
-/// What a lock knows about its contenders. Reading takes no lock.
-#[derive(Default)]
-pub(crate) struct Wanted {
-    is_listening: AtomicBool,
-    /// `Ok` if the lock is wanted, or else why the listening has ended.
-    pub(crate) outcome: OnceLock<Result<(), Failure>>,
-}
 
 /// Starts the task, unless that was done before.
 fn listen(lock: &Arc<Lock>) -> Result<(), Failure> {

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::client::Client;
-use super::dispatch::Source;
+use super::kinds::{Object, Source, kind};
 use crate::ffi::error::{self, Failure};
 use crate::ffi::events::{Event, EventKind, Text};
 use crate::ffi::handle::{self, Handle};
@@ -32,6 +32,43 @@ pub(crate) struct Watch {
     taken: Notify,
     task: Mutex<Option<AbortHandle>>,
     over: AtomicBool,
+}
+
+kind!(Watch, 0xa, "watch");
+
+impl Object for Watch {
+    fn owner(&self) -> u64 {
+        self.client.id
+    }
+
+    fn break_off(self: Arc<Self>) {
+        self.events().push(failed(&Failure::of(error::LIBRARY_FAULT)));
+        self.client.events.push(Arc::<Self>::clone(&self));
+    }
+}
+
+impl Source for Watch {
+    fn ticket(&self) -> &Ticket {
+        &self.ticket
+    }
+
+    fn id_and_user(&self) -> (u64, usize) {
+        (self.id, self.user)
+    }
+
+    fn take_events(&self) -> Vec<Event> {
+        let events = mem::take(&mut *self.events());
+        self.taken.notify_one();
+        if events.last().is_some_and(|event| event.kind == EventKind::WatchFailed) {
+            // This report is its end. Another thread may have ended it just now.
+            let _ = handle::remove(Handle::<Self>::of(self.id));
+        }
+        events
+    }
+
+    fn is_over(&self) -> bool {
+        self.over.load(Ordering::SeqCst)
+    }
 }
 
 impl Watch {
@@ -59,20 +96,12 @@ impl Watch {
     /// See `leasehold_watch_end`. The handle is invalid already.
     pub(crate) fn end(self: &Arc<Self>) -> Result<(), Failure> {
         self.stop();
-        self.client.events.remove(&self.source());
+        self.client.events.remove(&self.ticket);
         self.client.check()
     }
 
     fn events(&self) -> MutexGuard<'_, Vec<Event>> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn source(self: &Arc<Self>) -> Source {
-        Source::Watch(Arc::clone(self))
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        self.over.load(Ordering::SeqCst)
     }
 
     /// Ends it; the program wants no more events.
@@ -83,27 +112,11 @@ impl Watch {
         }
     }
 
-    /// The client's thread has ended because of a fault.
-    pub(crate) fn break_off(self: &Arc<Self>) {
-        self.events().push(failed(&Failure::of(error::LIBRARY_FAULT)));
-        self.client.events.push(self.source());
-    }
-
-    pub(crate) fn take_events(&self) -> Vec<Event> {
-        let events = mem::take(&mut *self.events());
-        self.taken.notify_one();
-        if events.last().is_some_and(|event| event.kind == EventKind::WatchFailed) {
-            // This report is its end. Another thread may have ended it just now.
-            let _ = handle::remove(Handle::<Self>::of(self.id));
-        }
-        events
-    }
-
     /// Reports events and waits until the program has taken them.
     async fn report(self: &Arc<Self>, events: Vec<Event>) {
         if !events.is_empty() {
             self.events().extend(events);
-            self.client.events.push(self.source());
+            self.client.events.push(Arc::<Self>::clone(self));
             self.taken.notified().await;
         }
     }

@@ -44,3 +44,19 @@ fn no_layer_does_the_work_of_another() {
         }
     }
 }
+
+#[test]
+fn the_objects_form_no_circle() {
+    let order = "task keep_alive hold notices kinds expiry client lock answer request release call \
+                 watch group session standby wanted changes reads close dispatch mod";
+    let order: Vec<_> = order.split(' ').collect();
+    let directory = package_dir().join("src/objects");
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), order.len(), "list each file");
+    for (index, file) in order.iter().enumerate() {
+        let source = fs::read_to_string(directory.join(format!("{file}.rs"))).unwrap();
+        for path in source.lines().filter_map(|line| line.strip_prefix("use super::")) {
+            let used = path.split([':', ';']).next().unwrap();
+            assert!(order[..index].contains(&used), "`{file}` uses `{used}`");
+        }
+    }
+}
