@@ -33,10 +33,10 @@ mutate() {
 
 # The quick tests catch most faults, so the long ones see only the survivors.
 client() {
-    local lease='renewal_time|schedule_renewal|renew_soon|renew_answered|renewed$|renewed |::extend|verified|is_routine|validity'
-    local end='lease_due|next_event|end_capped|end_lease|end_one_lease|batch_due|cap_hold|drop_unlisted|Versions::'
+    local lease='renewal_time|schedule_renewal|renew_soon|batch_answered|renewal_answered|take_renewal|::extend|is_routine|validity'
+    local end='lease_due|next_event|has_run_out|pop_capped|end_lease|end_one_lease|batch_due|Lease::cap|holds_read|Versions::'
     local cell='valid_until|was_seen_expired|HoldCell::(until|cap|is_capped|release|lose|lost|remaining|state)\b'
-    local selection=(leasehold --file 'client-rs/src/core/{batch,cell,lease,release,renew,settle}.rs' --re "$lease|$end|$cell" --cargo-arg --lib)
+    local selection=(leasehold --file 'client-rs/src/core/{cell,flow/*,lease/*}.rs' --re "$lease|$end|$cell" --cargo-arg --lib)
     mutate "${selection[@]}" -- -- core::
     mutate "${selection[@]}" -- -- --ignored sim::
 }

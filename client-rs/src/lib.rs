@@ -111,7 +111,7 @@ pub use crate::client::Client;
 #[doc(inline)]
 pub use crate::config::Config;
 #[doc(inline)]
-pub use crate::core::lease_state::LeaseState;
+pub use crate::core::LeaseState;
 #[doc(inline)]
 pub use crate::election::{Election, Leadership};
 #[doc(inline)]

@@ -38,7 +38,7 @@ impl Metrics {
         engine.enter(|inner, _| Self {
             waiting: inner.waiting() as u64,
             renewals: inner.core.renewals_total(),
-            renewal_latency: inner.core.renewal_latency,
+            renewal_latency: inner.core.renewal_latency(),
             ..inner.counters
         })
     }

@@ -1,4 +1,4 @@
-//! Calls: reads and operators' requests, which need no session.
+//! Reads and operators' requests, which need no session.
 
 use std::time::Duration;
 
@@ -8,12 +8,15 @@ use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::{
-    ClaimRequest, CommandRequest, Freshness, GetRequest, ListAheadRequest, ListRequest, Request,
+    CommandRequest, Freshness, GetRequest, ListAheadRequest, ListRequest, Request,
 };
 
-use super::exchange::Owner;
-use super::member::UnclearChange;
-use super::{CALLS_MAX, CallId, Core, Event, ExchangeId, LeaseKey, OpId};
+use super::context::{CALLS_MAX, Call, Context};
+use super::event::Event;
+use super::ids::CallId;
+use super::member::{TABLE, UnclearChange};
+use super::owner::Owner;
+use super::transport::ExchangeId;
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -27,99 +30,49 @@ pub(crate) struct CallRequest {
     pub(crate) timeout: Duration,
 }
 
-#[derive(Debug)]
-pub(super) enum Call {
-    Request(Request),
-    /// A change of the membership that is looked up in the table.
-    UnclearChange(UnclearChange),
-    Renew {
-        lease: LeaseKey,
-    },
-    Change {
-        op: OpId,
-    },
+pub(super) fn start(cx: &mut Context, call: CallRequest) -> Result<(CallId, ExchangeId), Failure> {
+    if !cx.has_room_for_call() {
+        let text = format!("this client has {CALLS_MAX} calls open already");
+        return Err(Failure::new(ErrorCode::BUSY, text));
+    }
+    let id = CallId(cx.fresh_id());
+    let owner = Owner::Call { call: id, is_idempotent: is_idempotent(&call.request) };
+    cx.calls.insert(id, Call::Request(call.request));
+    let deadline = cx.now.after(call.timeout);
+    Ok((id, cx.transport.submit(owner.exchange(call.shard, deadline))))
 }
 
-impl Core {
-    /// Starts a read or an operator's request; `Event::Answered` follows.
-    pub(crate) fn call(&mut self, now: BootTime, call: CallRequest) -> Result<CallId, Failure> {
-        self.admit(now)?;
-        self.start_call(call).map(|(id, _)| id)
+pub(super) fn request(cx: &Context, call: CallId, timeout_ms: u32) -> Option<Request> {
+    match cx.calls.get(&call)? {
+        Call::Request(request) => Some(with_timeout(request, timeout_ms)),
+        Call::UnclearChange(_) => Some(UnclearChange::request(timeout_ms)),
+        Call::Renew { .. } | Call::Change { .. } => None,
     }
+}
 
-    pub(super) fn start_call(
-        &mut self,
-        call: CallRequest,
-    ) -> Result<(CallId, ExchangeId), Failure> {
-        if self.calls.len() >= CALLS_MAX {
-            return Err(Failure::new(
-                ErrorCode::BUSY,
-                format!("this client has {CALLS_MAX} calls open already"),
-            ));
-        }
-        let id = CallId(self.fresh());
-        let owner = Owner::Call { call: id, is_idempotent: is_idempotent(&call.request) };
-        self.calls.insert(id, Call::Request(call.request));
-        let deadline = self.now.after(call.timeout);
-        Ok((id, self.transport.submit(owner.exchange(call.shard, deadline))))
-    }
-
-    /// Starts a read of the present state of an acquire; `Event::Answered` follows.
-    pub(crate) fn claim(&mut self, now: BootTime, op: OpId) -> Result<CallId, Failure> {
-        self.tick(now);
-        let claim = self.build_claim(op).ok_or_else(|| {
-            Failure::new(ErrorCode::NOT_QUEUED, "the acquire is over, or was not sent yet")
-        })?;
-        let shard = Some(claim.shard);
-
-        self.call(
-            now,
-            CallRequest { shard, request: Request::Claim(claim), timeout: self.timing.call },
-        )
-    }
-
-    fn build_claim(&self, op: OpId) -> Option<ClaimRequest> {
-        let op = self.ops.get(&op)?;
-        let lease = self.leases.get(&op.held_by().unwrap_or(op.lease))?;
-        let (number, secret) = (op.number?, lease.secret);
-        Some(ClaimRequest { shard: lease.shard, lease: lease.id?, secret, number, timeout_ms: 0 })
-    }
-
-    /// Forgets a call for which nobody waits any more. Its exchange ends by itself.
-    pub(crate) fn forget_call(&mut self, call: CallId) {
-        self.calls.remove(&call);
-    }
-
-    pub(super) fn build_call(&self, call: CallId, timeout_ms: u32) -> Option<Request> {
-        match self.calls.get(&call)? {
-            Call::Request(request) => Some(with_timeout(request, timeout_ms)),
-            Call::UnclearChange(_) => Some(UnclearChange::request(timeout_ms)),
-            Call::Renew { .. } | Call::Change { .. } => None,
-        }
-    }
-
-    /// `in_doubt` is the deadline, if some attempt may have had an effect that is not known.
-    pub(super) fn call_answered(
-        &mut self,
-        call: CallId,
-        retried: bool,
-        in_doubt: Option<BootTime>,
-        result: Result<Reply, Failure>,
-    ) {
-        match self.calls.remove(&call) {
-            Some(Call::Request(request)) => {
-                let unclear = in_doubt.zip(UnclearChange::of(&request, &result));
-                if let Some((deadline, unclear)) = unclear {
-                    return self.look_it_up(call, unclear, deadline);
-                }
-                let result =
-                    if retried { result.map(|reply| reread(&request, reply)) } else { result };
-                self.events.push_back(Event::Answered { call, result });
+/// `in_doubt` is the deadline, if some attempt may have had an effect that is not known.
+pub(super) fn answered(
+    cx: &mut Context,
+    call: CallId,
+    was_retried: bool,
+    in_doubt: Option<BootTime>,
+    result: Result<Reply, Failure>,
+) {
+    let result = match cx.calls.remove(&call) {
+        Some(Call::Request(request)) => {
+            if let Some((deadline, unclear)) = in_doubt.zip(UnclearChange::of(&request, &result)) {
+                // The member table decides the answer.
+                cx.calls.insert(call, Call::UnclearChange(unclear));
+                let owner = Owner::Call { call, is_idempotent: false };
+                cx.transport.submit(owner.exchange(TABLE, deadline));
+                return;
             }
-            Some(Call::UnclearChange(unclear)) => self.looked_up(call, unclear, &result),
-            Some(Call::Renew { .. } | Call::Change { .. }) | None => {}
+            if was_retried { result.map(|reply| reread(&request, reply)) } else { result }
         }
-    }
+        Some(Call::UnclearChange(unclear)) => unclear.verdict(&result),
+        Some(Call::Renew { .. } | Call::Change { .. }) | None => return,
+    };
+    cx.events.push_back(Event::Answered { call, result });
 }
 
 /// Whether a request has the same result at every node, and may be sent twice.

@@ -14,7 +14,7 @@ use leasehold_protocol::ids::{Mode, Token};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::Acquisition;
+use super::acquisition::Acquisition;
 use crate::clock::BootTime;
 use crate::users::{Caller, Users};
 
@@ -159,7 +159,7 @@ pub(crate) struct LeaseCell {
     cause: AtomicU8,
     /// Set before one of its holds is latched as expired, so that the core need not look at each.
     seen_expired: AtomicBool,
-    /// See `batch`. Only the core uses it.
+    /// See `lease::batch`. Only the core uses it.
     calm: AtomicBool,
 }
 
@@ -417,7 +417,7 @@ impl HoldCell {
         self.has_outlasted_close.store(true, Ordering::Release);
     }
 
-    /// Whether a close has left it to its users (`lingering`).
+    /// Whether a close has left it to its users (`flow::close`).
     pub(crate) fn has_outlasted_close(&self) -> bool {
         self.has_outlasted_close.load(Ordering::Acquire)
     }

@@ -4,7 +4,7 @@
 //! needed by two at once. An entry that loses its slot to a newer one moves to a hash table.
 
 use std::hash::Hash;
-use std::ops::Index;
+use std::ops::{Index, IndexMut};
 
 use super::table::Table;
 
@@ -58,7 +58,7 @@ macro_rules! ids {
 }
 pub(super) use ids;
 
-/// See the module.
+/// A map whose order is never visible. Indexing asserts that the id is there.
 #[derive(Debug)]
 pub(crate) struct IdTable<K, V> {
     /// None, or a power of two.
@@ -188,6 +188,13 @@ impl<K: Id, V> Index<&K> for IdTable<K, V> {
     #[inline]
     fn index(&self, id: &K) -> &V {
         self.get(id).expect("the id is in the table")
+    }
+}
+
+impl<K: Id, V> IndexMut<&K> for IdTable<K, V> {
+    #[inline]
+    fn index_mut(&mut self, id: &K) -> &mut V {
+        self.get_mut(id).expect("the id is in the table")
     }
 }
 

@@ -52,7 +52,7 @@ impl fmt::Debug for Key {
 /// The buffer of the key in the last command. Each command owns a copy of its key, but lives only until
 /// it is encoded.
 #[derive(Debug, Default)]
-pub(super) struct SpareKey(Vec<u8>);
+pub(crate) struct SpareKey(Vec<u8>);
 
 impl SpareKey {
     /// Returns a copy of `key`.

@@ -16,17 +16,14 @@ use leasehold_protocol::member::{
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
-use super::exchange::Owner;
-use super::{Call, CallId, Core, Event};
-use crate::clock::BootTime;
 use crate::error::Failure;
 
 /// Shard 0 keeps the member table.
-const TABLE: Option<ShardId> = Some(ShardId(0));
+pub(super) const TABLE: Option<ShardId> = Some(ShardId(0));
 
 /// A change that may have been applied, and the refusal of its retry.
 #[derive(Debug)]
-pub(super) struct UnclearChange {
+pub(crate) struct UnclearChange {
     change: MemberChange,
     refusal: Failure,
 }
@@ -48,7 +45,8 @@ impl UnclearChange {
     }
 
     /// Derives the result of the change from the member table.
-    fn verdict(self, table: &MembersReply) -> Result<Reply, Failure> {
+    pub(super) fn verdict(self, table: &Result<Reply, Failure>) -> Result<Reply, Failure> {
+        let Ok(Reply::Members(table)) = table else { return Err(self.unknown()) };
         match trace(&self.change, table) {
             Trace::Applied(operation) => Ok(Reply::MemberChanged(MemberChangeReply { operation })),
             Trace::None => Err(self.refusal),
@@ -63,27 +61,6 @@ impl UnclearChange {
             self.refusal
         );
         Failure::new(ErrorCode::OUTCOME_UNKNOWN, text)
-    }
-}
-
-impl Core {
-    /// Requests the member table instead of answering the call.
-    pub(super) fn look_it_up(&mut self, call: CallId, unclear: UnclearChange, deadline: BootTime) {
-        self.calls.insert(call, Call::UnclearChange(unclear));
-        self.transport.submit(Owner::Call { call, is_idempotent: false }.exchange(TABLE, deadline));
-    }
-
-    pub(super) fn looked_up(
-        &mut self,
-        call: CallId,
-        unclear: UnclearChange,
-        table: &Result<Reply, Failure>,
-    ) {
-        let result = match table {
-            Ok(Reply::Members(table)) => unclear.verdict(table),
-            _ => Err(unclear.unknown()),
-        };
-        self.events.push_back(Event::Answered { call, result });
     }
 }
 

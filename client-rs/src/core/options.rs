@@ -1,15 +1,66 @@
-//! Options of an acquire beside its key, and their encoding in a command.
+//! What a user asks for in an acquire, its checks, and its encoding in a command.
 
 use std::time::Duration;
 
-use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
+use leasehold_protocol::command::{Caller, Command, Level, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{Mode, Token};
-use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX, WANTS_MAX};
-use leasehold_protocol::shard::{check_delay_ms, check_key, check_mode, check_wants};
+use leasehold_protocol::ids::{Mode, Secret, Token};
+use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX, TTL_MS_MAX, WANTS_MAX};
+use leasehold_protocol::shard::{check_delay_ms, check_key, check_mode, check_value, check_wants};
 
-use super::{Key, Patience};
+use super::ids::SessionId;
+use super::key::Key;
 use crate::error::Failure;
+
+const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// How long an acquire waits in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// Do not wait.
+    Try,
+    /// Wait for this long.
+    For(Duration),
+    /// Wait as long as the session's lease lives, once the cluster has queued the request.
+    Unlimited,
+}
+
+/// A user's request for a lock.
+#[derive(Clone, Debug)]
+pub(crate) struct AcquireRequest {
+    pub(crate) session: SessionId,
+    pub(crate) key: Key,
+    /// Further keys of the same shard: all are granted in one step, or none.
+    pub(crate) more: Vec<Further>,
+    pub(crate) value: Vec<u8>,
+    pub(crate) wait: Wait,
+    /// TTL, in milliseconds, and secret of a lease of the hold's own.
+    pub(crate) own: Option<(u64, Secret)>,
+    pub(crate) options: Options,
+}
+
+impl AcquireRequest {
+    /// Checks it like the cluster does. Returns the lease of its own that it asks for.
+    pub(super) fn check(&self) -> Result<Option<OwnLease>, Failure> {
+        check_key(&self.key).map_err(Failure::of)?;
+        check_value(&self.value).map_err(Failure::of)?;
+        self.options.check(&self.key, &self.more, self.own.is_some())?;
+        self.options.check_progress_timeout(self.own.is_some())?;
+        let check = if self.options.min_hold { check_min_hold } else { check_ttl };
+        self.own.map(|(ttl_ms, secret)| Ok(OwnLease { ttl_ms: check(ttl_ms)?, secret })).transpose()
+    }
+}
+
+/// What a waiting acquire survives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// It fails when its lease ends, or when the cluster does not answer within the call timeout.
+    None,
+    /// The same, but it queues again if its lease ended while the cluster was available.
+    Pauses,
+    /// Only its limit ends its wait. It queues again after outages and pauses.
+    Full,
+}
 
 /// A further key of an acquire of several keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +71,7 @@ pub(crate) struct Further {
     pub(crate) limit: u32,
 }
 
-/// See the module.
+/// The options of an acquire beside its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) mode: Mode,
@@ -37,7 +88,7 @@ pub(crate) struct Options {
     pub(crate) min_hold: bool,
     /// Whether the hold is detached as soon as it is reported. Not sent to the cluster.
     pub(crate) detached: bool,
-    /// See `progress`. Not sent to the cluster.
+    /// See `lease::progress`. Not sent to the cluster.
     pub(crate) progress_timeout: Option<Duration>,
 }
 
@@ -90,6 +141,22 @@ impl Options {
         }
         if self.reentrant && own {
             let text = "a hold with a lease of its own cannot be re-entered";
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_progress_timeout(&self, has_own_lease: bool) -> Result<(), Failure> {
+        let Some(timeout) = self.progress_timeout else { return Ok(()) };
+        if timeout < PROGRESS_TIMEOUT_MIN {
+            let ms = timeout.as_millis();
+            let text =
+                format!("a progress timeout of {ms} ms is out of range: it is at least 100 ms");
+            return Err(Failure::new(ErrorCode::DELAY_OUT_OF_RANGE, text));
+        }
+        if has_own_lease && !self.min_hold {
+            let text =
+                "a lock with its own TTL is renewed only on request, and has no progress timeout";
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         }
         Ok(())
@@ -168,5 +235,21 @@ pub(crate) fn check_limit(limit: u32) -> Result<(), Failure> {
             code,
             format!("{limit} permits are out of range: a semaphore has 1 to {PERMITS_MAX}"),
         )
+    })
+}
+
+/// Returns the `ttl_ms` of a minimum hold. One that is longer than any TTL has its flag from the start.
+fn check_min_hold(time_ms: u64) -> Result<u32, Failure> {
+    let time_ms = Level::V3.check_own_ttl_ms(time_ms).map_err(|code| {
+        let text = format!("a minimum hold of {time_ms} ms is out of range: it is from the shortest TTL to 24 hours");
+        Failure::new(code, text)
+    })?;
+    Ok(if time_ms > TTL_MS_MAX { time_ms | OwnLease::MIN_HOLD } else { time_ms })
+}
+
+/// Checks that some cluster could accept a TTL. The failure names the given value and the range.
+pub(super) fn check_ttl(ttl_ms: u64) -> Result<u32, Failure> {
+    Level::V2.check_ttl_ms(ttl_ms).map_err(|code| {
+        Failure::new(code, format!("a TTL of {ttl_ms} ms is out of range: {}", code.text()))
     })
 }

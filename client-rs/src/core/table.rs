@@ -11,7 +11,7 @@ use std::collections::hash_map::Entry;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Index;
 
-/// See the module.
+/// Has the methods of a `HashMap` that do not show the order of its entries.
 #[derive(Debug)]
 pub(crate) struct Table<K, V>(HashMap<K, V, BuildHasherDefault<IdHasher>>);
 

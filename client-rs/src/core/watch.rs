@@ -26,9 +26,11 @@ use leasehold_protocol::watch::{
     WatchRequest, WatchState,
 };
 
-use super::exchange::Owner;
-use super::transport::Answer;
-use super::{Core, Event, ExchangeId, Timer, WatchId};
+use super::context::{Context, Timer};
+use super::event::Event;
+use super::ids::WatchId;
+use super::owner::Owner;
+use super::transport::{Answer, ExchangeId};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -150,9 +152,10 @@ impl Feed {
     }
 }
 
-/// See the module.
+/// The feeds of one target, and what the user has not taken yet.
 #[derive(Debug)]
 pub(crate) struct Watch {
+    id: WatchId,
     target: Target,
     /// See `Begin::Kept`.
     is_kept: bool,
@@ -166,226 +169,231 @@ pub(crate) struct Watch {
     failed: Option<Failure>,
 }
 
-impl Core {
-    /// Begins a watch; `Event::Watched` reports that items are available.
-    pub(crate) fn watch(
+/// The watches of a client.
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    table: BTreeMap<WatchId, Watch>,
+    /// How many of them are for kept locks.
+    kept: usize,
+}
+
+impl Watches {
+    pub(crate) fn get(&self, id: WatchId) -> Option<&Watch> {
+        self.table.get(&id)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: WatchId) -> Option<&mut Watch> {
+        self.table.get_mut(&id)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    pub(crate) fn begin(
         &mut self,
-        now: BootTime,
+        cx: &mut Context,
         target: Target,
         begin: &Begin,
     ) -> Result<WatchId, Failure> {
-        self.admit(now)?;
         let is_kept = *begin == Begin::Kept;
         let (max, what) = if is_kept { (KEPT_MAX, "kept keys") } else { (WATCHES_MAX, "watches") };
-        let alike =
-            if is_kept { self.kept_watches } else { self.watches.len() - self.kept_watches };
+        let alike = if is_kept { self.kept } else { self.table.len() - self.kept };
         if alike >= max {
             let text = format!("this client has {max} {what} already");
             return Err(Failure::new(ErrorCode::WATCHES_FULL, text));
         }
-        let shards = if target.prefix {
-            check_key_bound(&target.key).map_err(Failure::of)?;
-            (0..self.shards()).map(ShardId).collect()
-        } else {
-            check_key(&target.key).map_err(Failure::of)?;
-            vec![self.shard_of(&target.key)?]
-        };
-        if shards.is_empty() {
-            return Err(Failure::of(ErrorCode::UNREACHABLE));
-        }
         let mut feeds = BTreeMap::new();
-        for shard in shards {
-            feeds.insert(shard, Feed::new(self.first_from(shard, begin)?, self.now));
+        for shard in shards_of(cx, &target)? {
+            feeds.insert(shard, Feed::new(first_position(cx, shard, begin)?, cx.now));
         }
-        let id = WatchId(self.fresh());
-        let (queue, queue_bytes, failed) = (VecDeque::new(), 0, None);
-        let (paused, told_no_quorum) = (None, false);
-        self.watches.insert(
+        let id = WatchId(cx.fresh_id());
+        let mut watch = Watch {
             id,
-            Watch { target, is_kept, feeds, queue, queue_bytes, paused, told_no_quorum, failed },
-        );
-        self.kept_watches += usize::from(is_kept);
-        self.start_feeds(id);
-        self.timers.set(Timer::Watch(id), self.now.after(SILENT_MAX));
+            target,
+            is_kept,
+            feeds,
+            queue: VecDeque::new(),
+            queue_bytes: 0,
+            paused: None,
+            told_no_quorum: false,
+            failed: None,
+        };
+        watch.start_feeds(cx);
+        cx.timers.set(Timer::Watch(id), cx.now.after(SILENT_MAX));
+        self.table.insert(id, watch);
+        self.kept += usize::from(is_kept);
         Ok(id)
+    }
+
+    /// Ends a watch, also at its nodes.
+    pub(crate) fn end(&mut self, cx: &mut Context, id: WatchId) {
+        let Some(mut watch) = self.table.remove(&id) else { return };
+        watch.stop_feeds(cx);
+        self.kept -= usize::from(watch.is_kept);
+        cx.timers.cancel(Timer::Watch(id));
     }
 
     /// Makes all watches continue with the state of a new cluster, as after a gap. No item with a
     /// position in the old cluster is left to take.
-    pub(super) fn forget_positions(&mut self) {
-        for watch in self.watches.values_mut() {
+    pub(crate) fn forget_positions(&mut self, cx: &mut Context) {
+        for watch in self.table.values_mut() {
             watch.queue.retain(|item| matches!(item, Item::NoQuorum | Item::Quorum));
             watch.queue_bytes = watch.queue.iter().map(Item::bytes).sum();
             for feed in watch.feeds.values_mut() {
                 (feed.from, feed.skipped, feed.cuts) = (WatchFrom::State, None, 0);
             }
-        }
-        // Otherwise only the taking of an item resumes a watch whose queue was full.
-        let paused = self.watches.iter_mut().filter(|(_, watch)| watch.failed.is_none());
-        let paused = paused.filter_map(|(id, watch)| watch.paused.take().map(|_| *id));
-        for id in paused.collect::<Vec<_>>() {
-            self.start_feeds(id);
-        }
-    }
-
-    /// Returns the shards of a watch.
-    pub(crate) fn watched_shards(&self, id: WatchId) -> Vec<ShardId> {
-        self.watches.get(&id).map(|watch| watch.feeds.keys().copied().collect()).unwrap_or_default()
-    }
-
-    fn first_from(&self, shard: ShardId, begin: &Begin) -> Result<WatchFrom, Failure> {
-        Ok(match begin {
-            Begin::Now => WatchFrom::Now,
-            Begin::State | Begin::Kept => WatchFrom::State,
-            Begin::Cursor(cursor) => {
-                let at = cursor.position(self.transport.cluster(), shard).map_err(Failure::of)?;
-                self.position_after(shard, at)
+            // Otherwise only the taking of an item resumes a watch whose queue was full.
+            if watch.paused.is_some() {
+                watch.resume(cx);
             }
-        })
+        }
     }
+}
 
-    fn position_after(&self, shard: ShardId, at: Revision) -> WatchFrom {
-        WatchFrom::Cursor { cursor: Cursor::of(self.transport.cluster(), shard, at).encode() }
+fn shards_of(cx: &Context, target: &Target) -> Result<Vec<ShardId>, Failure> {
+    if !target.prefix {
+        check_key(&target.key).map_err(Failure::of)?;
+        return Ok(vec![cx.shard_of(&target.key)?]);
     }
+    check_key_bound(&target.key).map_err(Failure::of)?;
+    match cx.transport.shards() {
+        0 => Err(Failure::of(ErrorCode::UNREACHABLE)),
+        shards => Ok((0..shards).map(ShardId).collect()),
+    }
+}
 
-    /// Ends a watch, also at its nodes.
-    pub(crate) fn unwatch(&mut self, now: BootTime, id: WatchId) {
-        self.tick(now);
-        self.stop_feeds(id);
-        self.kept_watches -=
-            usize::from(self.watches.remove(&id).is_some_and(|watch| watch.is_kept));
-        self.timers.cancel(Timer::Watch(id));
+fn first_position(cx: &Context, shard: ShardId, begin: &Begin) -> Result<WatchFrom, Failure> {
+    Ok(match begin {
+        Begin::Now => WatchFrom::Now,
+        Begin::State | Begin::Kept => WatchFrom::State,
+        Begin::Cursor(cursor) => {
+            let at = cursor.position(cx.transport.cluster(), shard).map_err(Failure::of)?;
+            WatchFrom::Cursor { cursor: cursor_at(cx, shard, at) }
+        }
+    })
+}
+
+fn cursor_at(cx: &Context, shard: ShardId, at: Revision) -> Vec<u8> {
+    Cursor::of(cx.transport.cluster(), shard, at).encode()
+}
+
+impl Watch {
+    pub(crate) fn shards(&self) -> Vec<ShardId> {
+        self.feeds.keys().copied().collect()
     }
 
     /// Returns the next item; `None` until the next `Event::Watched`.
-    pub(crate) fn take_item(
-        &mut self,
-        now: BootTime,
-        id: WatchId,
-    ) -> Option<Result<Item, Failure>> {
-        if let Err(failure) = self.admit(now) {
-            return Some(Err(failure));
-        }
-        let watch = self.watches.get_mut(&id)?;
-        let Some(item) = watch.queue.pop_front() else {
-            return watch.failed.clone().map(Err);
+    pub(crate) fn take_item(&mut self, cx: &mut Context) -> Option<Result<Item, Failure>> {
+        let Some(item) = self.queue.pop_front() else {
+            return self.failed.clone().map(Err);
         };
-        watch.queue_bytes -= item.bytes();
-        let has_room = watch.paused.is_some_and(|since| {
-            let is_due = since.after(RESUME_AFTER) <= self.now;
-            watch.queue_bytes < if is_due { QUEUE_BYTES_MAX } else { QUEUE_BYTES_MAX / 2 }
+        self.queue_bytes -= item.bytes();
+        let has_room = self.paused.is_some_and(|since| {
+            let is_due = since.after(RESUME_AFTER) <= cx.now;
+            self.queue_bytes < if is_due { QUEUE_BYTES_MAX } else { QUEUE_BYTES_MAX / 2 }
         });
-        if has_room && watch.failed.is_none() {
-            watch.paused = None;
-            self.start_feeds(id);
+        if has_room {
+            self.resume(cx);
         }
         Some(Ok(item))
     }
 
-    fn start_feeds(&mut self, id: WatchId) {
-        let Some(watch) = self.watches.get(&id) else { return };
-        let idle = watch.feeds.iter().filter(|(_, feed)| feed.exchange.is_none());
-        let idle: Vec<ShardId> = idle.map(|(shard, _)| *shard).collect();
-        for shard in idle {
-            self.start_feed(id, shard);
+    fn resume(&mut self, cx: &mut Context) {
+        if self.failed.is_none() {
+            self.paused = None;
+            self.start_feeds(cx);
         }
     }
 
-    fn start_feed(&mut self, id: WatchId, shard: ShardId) {
-        let stream = Owner::Watch(id, shard).exchange(Some(shard), BootTime::NEVER);
-        let exchange = self.transport.submit(stream);
-        let now = self.now;
-        if let Some(feed) = self.feed_of(id, shard) {
-            feed.exchange = Some(exchange);
-            feed.interrupt(now);
+    fn start_feeds(&mut self, cx: &mut Context) {
+        for (shard, feed) in self.feeds.iter_mut().filter(|(_, feed)| feed.exchange.is_none()) {
+            feed.exchange = Some(cx.submit(Owner::Watch(self.id, *shard), *shard));
+            feed.interrupt(cx.now);
         }
     }
 
-    fn feed_of(&mut self, id: WatchId, shard: ShardId) -> Option<&mut Feed> {
-        self.watches.get_mut(&id)?.feeds.get_mut(&shard)
+    fn stop_feeds(&mut self, cx: &mut Context) {
+        for feed in self.feeds.values_mut() {
+            // Nothing is requested from here on, so neither silence nor a part of a step counts.
+            (feed.silent_since, feed.partial) = (None, Vec::new());
+            if let Some(exchange) = feed.exchange.take() {
+                cx.transport.cancel_stream(exchange);
+            }
+        }
+    }
+
+    fn feed(&mut self, shard: ShardId) -> &mut Feed {
+        self.feeds.get_mut(&shard).expect("only a feed starts an exchange for its shard")
     }
 
     /// Returns whether a node has served this feed before.
-    pub(super) fn resumes_feed(&self, id: WatchId, shard: ShardId) -> bool {
-        let feed = self.watches.get(&id).and_then(|watch| watch.feeds.get(&shard));
-        feed.is_some_and(|feed| feed.has_begun)
+    pub(crate) fn has_begun(&self, shard: ShardId) -> bool {
+        self.feeds[&shard].has_begun
     }
 
     /// Handles the refusal of a feed's attempt, or the loss of its connection.
-    pub(super) fn feed_detached(&mut self, id: WatchId, shard: ShardId) {
-        let now = self.now;
-        if let Some(feed) = self.feed_of(id, shard) {
-            feed.interrupt(now);
-        }
+    pub(crate) fn interrupted(&mut self, now: BootTime, shard: ShardId) {
+        self.feed(shard).interrupt(now);
     }
 
-    fn stop_feeds(&mut self, id: WatchId) {
-        let Some(watch) = self.watches.get_mut(&id) else { return };
-        let feeds = watch.feeds.values_mut();
-        // Nothing is requested from here on, so neither silence nor a part of a step counts.
-        let stopped = feeds.map(|feed| {
-            (feed.silent_since, feed.partial) = (None, Vec::new());
-            feed.exchange.take()
-        });
-        let running: Vec<ExchangeId> = stopped.flatten().collect();
-        for exchange in running {
-            self.transport.cancel_stream(exchange);
-        }
-    }
-
-    pub(super) fn build_watch(&self, id: WatchId, shard: ShardId) -> Option<Request> {
-        let watch = self.watches.get(&id)?;
-        let from = watch.feeds.get(&shard)?.from.clone();
-        let Target { prefix, key } = watch.target.clone();
-        Some(Request::Watch(WatchRequest { shard, prefix, key, from }))
+    pub(crate) fn request(&self, shard: ShardId) -> Request {
+        let Target { prefix, key } = self.target.clone();
+        Request::Watch(WatchRequest { shard, prefix, key, from: self.feeds[&shard].from.clone() })
     }
 
     /// Handles a reply that is not an error.
-    pub(super) fn watch_told(&mut self, id: WatchId, shard: ShardId, answer: Answer, reply: Reply) {
+    pub(crate) fn take_reply(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        answer: Answer,
+        reply: Reply,
+    ) {
         if let Reply::WatchState(state) = &reply
-            && self.rejects_state(id, shard, state)
+            && self.rejects_state(cx, shard, state)
         {
-            self.transport.cancel_stream(answer.id);
-            return self.rest_feed(id, shard, answer);
+            cx.transport.cancel_stream(answer.id);
+            return self.move_feed(cx, shard, answer);
         }
-        if let Some(feed) = self.feed_of(id, shard) {
-            if !matches!(
-                reply,
-                Reply::WatchEnd(_) | Reply::WatchEvents(WatchEvents { more: true, .. })
-            ) {
-                feed.silent_since = None;
-            }
-            feed.has_begun = true;
+        let feed = self.feed(shard);
+        if !matches!(reply, Reply::WatchEnd(_) | Reply::WatchEvents(WatchEvents { more: true, .. }))
+        {
+            feed.silent_since = None;
         }
+        feed.has_begun = true;
         match reply {
-            Reply::WatchEvents(events) => self.take_events(id, shard, events),
-            Reply::WatchState(state) => self.take_state(id, shard, state),
-            Reply::WatchNotice(notice) => self.take_notice(id, shard, answer, notice),
-            Reply::WatchEnd(end) => self.take_end(id, shard, answer, end),
+            Reply::WatchEvents(events) => self.take_events(cx, shard, events),
+            Reply::WatchState(state) => self.take_state(cx, shard, state),
+            Reply::WatchNotice(notice) => self.take_notice(cx, shard, answer, notice),
+            Reply::WatchEnd(end) => self.take_end(cx, shard, answer, end),
             _ => {
-                let text = "the reply does not fit a watch";
-                self.watch_failed(id, Failure::new(ErrorCode::MALFORMED, text));
+                self.fail(cx, Failure::new(ErrorCode::MALFORMED, "the reply does not fit a watch"))
             }
         }
-        self.pause_if_full(id);
+        if self.paused.is_none() && self.queue_bytes > QUEUE_BYTES_MAX {
+            self.paused = Some(cx.now);
+            self.stop_feeds(cx);
+        }
     }
 
-    fn take_events(&mut self, id: WatchId, shard: ShardId, told: WatchEvents) {
-        let from = self.position_after(shard, told.revision);
-        let Some(feed) = self.feed_of(id, shard) else { return };
-        feed.partial.extend(told.events);
-        if told.more {
+    fn take_events(&mut self, cx: &mut Context, shard: ShardId, frame: WatchEvents) {
+        let feed = self.feed(shard);
+        feed.partial.extend(frame.events);
+        if frame.more {
             return;
         }
         let events = std::mem::take(&mut feed.partial);
-        (feed.from, feed.cuts) = (from, 0);
+        feed.from = WatchFrom::Cursor { cursor: cursor_at(cx, shard, frame.revision) };
+        feed.cuts = 0;
         let last = events.last().map(|event| event.revision);
         for change in by_revision(events) {
             let revision = change[0].revision;
-            self.push_item(id, Item::Change { shard, revision, events: change });
+            self.push_item(cx, Item::Change { shard, revision, events: change });
         }
-        if last != Some(told.revision) {
-            self.push_item(id, Item::Progress { shard, revision: told.revision });
+        if last != Some(frame.revision) {
+            self.push_item(cx, Item::Progress { shard, revision: frame.revision });
         }
     }
 
@@ -393,140 +401,124 @@ impl Core {
     ///
     /// `State` may be answered with an older state that other readers share. `Page` begins a state
     /// that is new enough, unless the node has one at exactly that revision, which `State` then finds.
-    fn rejects_state(&mut self, id: WatchId, shard: ShardId, state: &WatchState) -> bool {
-        let Some(watch) = self.watches.get_mut(&id) else { return false };
-        let Some(feed) = watch.feeds.get_mut(&shard) else { return false };
+    fn rejects_state(&mut self, cx: &Context, shard: ShardId, state: &WatchState) -> bool {
+        let feed = self.feed(shard);
         feed.skipped.take_if(|step| state.first && state.revision >= *step);
         let Some(step) = feed.skipped else { return false };
-        feed.from = if state.first {
-            let cursor = Cursor::of(self.transport.cluster(), shard, step).encode();
-            WatchFrom::Page { cursor, after: watch.target.key.clone() }
+        self.feed(shard).from = if state.first {
+            WatchFrom::Page { cursor: cursor_at(cx, shard, step), after: self.target.key.clone() }
         } else {
             WatchFrom::State
         };
         true
     }
 
-    fn take_state(&mut self, id: WatchId, shard: ShardId, state: WatchState) {
+    fn take_state(&mut self, cx: &mut Context, shard: ShardId, state: WatchState) {
         let WatchState { revision, first, keys, more, .. } = state;
-        let cursor = Cursor::of(self.transport.cluster(), shard, revision).encode();
-        let Some(feed) = self.feed_of(id, shard) else { return };
-        feed.from = match keys.last() {
+        let cursor = cursor_at(cx, shard, revision);
+        self.feed(shard).from = match keys.last() {
             Some(last) if more => WatchFrom::Page { cursor, after: last.key.clone().into_bytes() },
             _ => WatchFrom::Cursor { cursor },
         };
-        self.push_item(id, Item::State { shard, revision, keys, first, last: !more });
+        self.push_item(cx, Item::State { shard, revision, keys, first, last: !more });
     }
 
-    fn take_notice(&mut self, id: WatchId, shard: ShardId, answer: Answer, notice: WatchNotice) {
-        let Some(feed) = self.feed_of(id, shard) else { return };
+    fn take_notice(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        answer: Answer,
+        notice: WatchNotice,
+    ) {
+        let feed = self.feed(shard);
         feed.uncertain = !notice.quorum;
         if !notice.quorum
             && let Some(exchange) = feed.exchange.take()
         {
-            self.transport.cancel_stream(exchange);
-            self.rest_feed(id, shard, answer);
+            cx.transport.cancel_stream(exchange);
+            self.move_feed(cx, shard, answer);
         }
-        self.tell_quorum(id);
+        self.report_quorum(cx);
     }
 
     /// Starts the feed again after a short pause, at another node if there is one.
-    fn rest_feed(&mut self, id: WatchId, shard: ShardId, answer: Answer) {
-        let stream = Owner::Watch(id, shard).exchange(Some(shard), BootTime::NEVER);
-        let exchange = self.transport.submit_elsewhere(stream, answer);
-        let now = self.now;
-        if let Some(feed) = self.feed_of(id, shard) {
-            feed.exchange = Some(exchange);
-            feed.interrupt(now);
-        }
+    fn move_feed(&mut self, cx: &mut Context, shard: ShardId, answer: Answer) {
+        let stream = Owner::Watch(self.id, shard).exchange(Some(shard), BootTime::NEVER);
+        let feed = self.feed(shard);
+        feed.exchange = Some(cx.transport.submit_elsewhere(stream, answer));
+        feed.interrupt(cx.now);
     }
 
-    fn take_end(&mut self, id: WatchId, shard: ShardId, answer: Answer, end: WatchEnd) {
-        let Some(exchange) = self.feed_of(id, shard).and_then(|feed| feed.exchange.take()) else {
-            return;
-        };
-        self.kill(Some(exchange));
+    fn take_end(&mut self, cx: &mut Context, shard: ShardId, answer: Answer, end: WatchEnd) {
+        let owner = Owner::Watch(self.id, shard);
+        let feed = self.feed(shard);
+        let Some(exchange) = feed.exchange.take() else { return };
+        cx.transport.cancel(exchange);
         match end.reason {
-            WatchEndReason::Continue => self.start_feed(id, shard),
+            WatchEndReason::Continue => {
+                feed.exchange = Some(cx.submit(owner, shard));
+                feed.interrupt(cx.now);
+            }
             // Every frame that the node sent before the end has been read.
             WatchEndReason::TooSlow | WatchEndReason::Cancelled => {
-                self.rest_feed(id, shard, answer);
+                self.move_feed(cx, shard, answer)
             }
         }
     }
 
     /// Handles the end of a feed's exchange, which only an error causes that a retry would meet
     /// again.
-    pub(super) fn watch_answered(
-        &mut self,
-        id: WatchId,
-        shard: ShardId,
-        result: Result<Reply, Failure>,
-    ) {
-        if let Some(feed) = self.feed_of(id, shard) {
-            feed.exchange = None;
-        }
-        if let Err(failure) = result {
-            self.watch_failed(id, failure);
+    pub(crate) fn feed_ended(&mut self, cx: &mut Context, shard: ShardId, error: Option<Failure>) {
+        self.feed(shard).exchange = None;
+        if let Some(failure) = error {
+            self.fail(cx, failure);
         }
     }
 
-    fn watch_failed(&mut self, id: WatchId, failure: Failure) {
-        self.stop_feeds(id);
-        if let Some(watch) = self.watches.get_mut(&id) {
-            watch.failed = Some(failure);
-            self.events.push_back(Event::Watched { watch: id });
-        }
+    fn fail(&mut self, cx: &mut Context, failure: Failure) {
+        self.stop_feeds(cx);
+        self.failed = Some(failure);
+        cx.events.push_back(Event::Watched { watch: self.id });
     }
 
-    fn push_item(&mut self, id: WatchId, item: Item) {
-        let Some(watch) = self.watches.get_mut(&id) else { return };
+    fn push_item(&mut self, cx: &mut Context, item: Item) {
         // A position replaces a previous one that the user has not taken yet.
         if let (Item::Progress { shard, .. }, Some(Item::Progress { shard: other, .. })) =
-            (&item, watch.queue.back())
+            (&item, self.queue.back())
             && shard == other
         {
-            watch.queue.pop_back();
-            watch.queue_bytes -= item.bytes();
+            self.queue.pop_back();
+            self.queue_bytes -= item.bytes();
         }
-        watch.queue_bytes += item.bytes();
-        watch.queue.push_back(item);
-        self.events.push_back(Event::Watched { watch: id });
+        self.queue_bytes += item.bytes();
+        self.queue.push_back(item);
+        cx.events.push_back(Event::Watched { watch: self.id });
     }
 
-    fn pause_if_full(&mut self, id: WatchId) {
-        let Some(watch) = self.watches.get_mut(&id) else { return };
-        if watch.paused.is_none() && watch.queue_bytes > QUEUE_BYTES_MAX {
-            watch.paused = Some(self.now);
-            self.stop_feeds(id);
-        }
-    }
-
-    fn tell_quorum(&mut self, id: WatchId) {
-        let Some(watch) = self.watches.get_mut(&id) else { return };
-        let uncertain = watch.feeds.values().any(|feed| feed.uncertain);
-        if std::mem::replace(&mut watch.told_no_quorum, uncertain) != uncertain {
-            self.push_item(id, if uncertain { Item::NoQuorum } else { Item::Quorum });
+    fn report_quorum(&mut self, cx: &mut Context) {
+        let uncertain = self.feeds.values().any(|feed| feed.uncertain);
+        if self.told_no_quorum != uncertain {
+            self.told_no_quorum = uncertain;
+            self.push_item(cx, if uncertain { Item::NoQuorum } else { Item::Quorum });
         }
     }
 
     /// Marks feeds as uncertain that have made no progress at any node for `SILENT_MAX`, just like
     /// those whose node reports that it is not up to date.
-    pub(super) fn watch_due(&mut self, id: WatchId) {
-        let mut next = self.now.after(SILENT_MAX);
-        let Some(watch) = self.watches.get_mut(&id) else { return };
-        for feed in watch.feeds.values_mut() {
+    pub(crate) fn timer_due(&mut self, cx: &mut Context) {
+        let mut next = cx.now.after(SILENT_MAX);
+        for feed in self.feeds.values_mut() {
             let Some(end) = feed.silent_since.map(|since| since.after(SILENT_MAX)) else {
                 continue;
             };
-            if end <= self.now {
+            if end <= cx.now {
                 feed.uncertain = true;
             } else {
                 next = next.min(end);
             }
         }
-        self.tell_quorum(id);
-        self.timers.set(Timer::Watch(id), next);
+        self.report_quorum(cx);
+        cx.timers.set(Timer::Watch(self.id), next);
     }
 }
 

@@ -13,7 +13,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Number};
 
 use crate::client::{Client, ClientInner};
-use crate::core::place::Place;
+use crate::core::WaitStatus;
 use crate::core::{OpId, RiskCause};
 use crate::error::Error;
 use crate::stream::{Step, Steps, impl_next};
@@ -66,13 +66,13 @@ struct Request {
 }
 
 impl Request {
-    fn place(&self) -> Option<(&Arc<ClientInner>, Place)> {
+    fn place(&self) -> Option<(&Arc<ClientInner>, WaitStatus)> {
         let (client, op) = self.sent.as_ref()?;
         let place = client.engine.enter(|inner, now| {
             if self.answers_roll_calls {
                 inner.core.answer_roll_call(now, *op);
             }
-            inner.core.place(now, *op)
+            inner.core.wait_status(now, *op)
         });
         Some((client, place?))
     }
@@ -147,7 +147,7 @@ impl Standby {
     }
 }
 
-fn look_every(place: &Place) -> Duration {
+fn look_every(place: &WaitStatus) -> Duration {
     (place.ttl / LOOKS_PER_TTL).min(LOOK_EVERY_MAX)
 }
 

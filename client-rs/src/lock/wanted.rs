@@ -142,7 +142,8 @@ impl Listener {
         // The cluster does not know who waits within the session. The core signals the watch when
         // such a waiter comes, and that wakes this task.
         let in_session = poll_fn(|_| {
-            let waits = engine.enter(|inner, _| inner.core.poll_line(self.op, &self.key, id));
+            let waits =
+                engine.enter(|inner, _| inner.core.poll_local_queue(self.op, &self.key, id));
             if waits { Poll::Ready(()) } else { Poll::Pending }
         });
         tokio::select! {

@@ -5,7 +5,8 @@ use leasehold_protocol::ids::{HoldSetVersion, LeaseId, NodeId};
 use leasehold_protocol::limits::RENEW_BATCH_MAX;
 use leasehold_protocol::reply::{RenewReply, RenewResult, Reply};
 
-use super::super::{Held, HoldChange, HoldState, Intent, LossCause, OpId, SessionId, Timer, Wait};
+use super::super::context::Timer;
+use super::super::{Held, HoldChange, HoldState, Intent, LossCause, OpId, SessionId, Wait};
 use super::rig::*;
 use crate::users::Caller;
 
@@ -51,8 +52,8 @@ fn many_leases_are_renewed_in_few_sorted_messages_and_without_timers_of_their_ow
     assert!(messages.iter().map(Vec::len).sum::<usize>() >= 3 * holds.len());
     assert!(holds.iter().all(|(_, _, held)| rig.state(held) == HoldState::Held));
     assert!(rig.events.is_empty(), "{:?}", rig.events);
-    let leases = rig.core.leases.ids(|_| true);
-    assert!(leases.iter().all(|lease| rig.core.timers.get(Timer::Lease(*lease)).is_none()));
+    let leases = rig.core.leases.keys(|_| true);
+    assert!(leases.iter().all(|lease| rig.core.cx.timers.get(Timer::Lease(*lease)).is_none()));
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn a_closed_session_leaves_its_batch() {
     rig.close_session(holds[1].0);
     assert_eq!(renew_for_a_ttl(&mut rig).last(), Some(&vec![1, 3]));
     rig.core.close_all(rig.now, Caller::Unknown);
-    assert!(rig.core.batches.is_empty() && rig.core.renewals.is_empty());
+    assert!(!rig.core.leases.has_batches());
 }
 
 /// Returns a hold that has been renewed for a while, and its next renewal.

@@ -6,7 +6,7 @@ use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 
-use super::super::exchange::as_request;
+use super::super::owner::as_request;
 use super::super::{Event, OpId, Options, Wait};
 use super::rig::*;
 

@@ -420,7 +420,7 @@ fn a_renewal_goes_to_the_best_connected_node_while_the_leader_is_being_connected
     rig.answer(&copy, &Reply::Renewed(RenewReply { results, leader: NodeId(leader) }));
     let tried = rig.connects.len();
     // Right after a failover, the client would not connect at all.
-    rig.advance(rig.core.transport.calm_at().since(rig.now));
+    rig.advance(rig.core.transport().calm_at().since(rig.now));
     for expected in [follower.as_str(), leader_addr] {
         rig.core.renew(rig.now, op).expect("held");
         let renew = next_renewal(&mut rig);

@@ -95,7 +95,7 @@ fn a_holder_that_keeps_doubting_its_nodes_still_connects_to_the_leader() {
     let leader = format!("n{unconnected}:1");
     let has_connected = (0..30).any(|_| {
         let renewal = next_renewal(&mut rig);
-        rig.core.transport.sense_silence();
+        rig.core.cx.transport.sense_silence();
         rig.error(&renewal, ErrorCode::OUTCOME_UNKNOWN, unconnected);
         let repeat = next_renewal(&mut rig);
         rig.renewed(&repeat, 1);

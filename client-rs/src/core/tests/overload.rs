@@ -66,7 +66,7 @@ fn the_steps_of_a_request_do_not_grow_with_the_backlog() {
     let steps = |sessions: u64| {
         let mut rig = Rig::new();
         let before = STEPS.get();
-        let count =
+        let count: usize =
             (1..=sessions).map(|lease| flood(&mut rig, lease, 2_000, Wait::Unlimited).len()).sum();
         while !serve(&mut rig, 200, outcome(HELD)).is_empty() {
             rig.advance(ms(4));
@@ -154,7 +154,7 @@ fn an_outage_is_the_error_of_the_whole_backlog() {
     serve(&mut rig, 1, outcome(HELD));
     rig.all_nodes(Node::Down);
     rig.break_all();
-    let session = rig.core.sessions.ids(|_| true)[0];
+    let session = rig.core.sharing.sessions.of_program()[0];
     for key in 0..2_000 {
         rig.core
             .acquire(rig.now, plain(session, key.to_string().as_bytes(), Wait::Unlimited))

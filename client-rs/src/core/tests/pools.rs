@@ -106,7 +106,7 @@ fn a_writer_that_a_quota_keeps_out_waits_behind_the_holder_and_tries_again() {
     let (mut pool, reader) = Pool::holding(PoolKind::Program, READ);
     pool.ask("k", WRITE);
     pool.refuse_opens();
-    assert!(pool.rig.core.poll_line(reader, b"k", WatchId(0)), "the lock is wanted");
+    assert!(pool.rig.core.poll_local_queue(reader, b"k", WatchId(0)), "the lock is wanted");
     pool.rig.advance(ms(999));
     pool.assert_silent();
     pool.rig.advance(ms(1));

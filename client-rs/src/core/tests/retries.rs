@@ -320,7 +320,7 @@ fn a_repeated_forced_release_that_finds_nothing_has_succeeded() {
         why: b"test".to_vec(),
         now: false,
     };
-    let request = super::super::exchange::as_request(SHARD, 0, command);
+    let request = super::super::owner::as_request(SHARD, 0, command);
     rig.call(Some(SHARD), request, ms(10_000));
     rig.turn();
     let first = rig.sent.pop_front().expect("sent");

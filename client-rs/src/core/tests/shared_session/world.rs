@@ -112,7 +112,7 @@ impl World {
         assert!(self.run_until(ms(1_000_000), is_over), "a deadlock");
         self.run_for(ms(100));
         for (rig, session) in &mut self.clients {
-            assert_eq!(rig.core.sessions.len(), 1, "idle side sessions are closed");
+            assert_eq!(rig.core.sharing.sessions.len(), 1, "idle side sessions are closed");
             rig.close_session(*session);
         }
         self.run_for(ms(100));
@@ -127,7 +127,7 @@ impl World {
             self.answer_requests(client);
             self.deliver_events(client);
             let (rig, session) = &self.clients[client];
-            let sessions = rig.core.side_sessions_of(*session).count() + 1;
+            let sessions = rig.core.sharing.side_sessions_of(*session).count() + 1;
             self.sessions_max = self.sessions_max.max(sessions);
         }
         while let Some(&(until, index)) = self.working.first()

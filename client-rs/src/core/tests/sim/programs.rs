@@ -302,7 +302,7 @@ impl Program {
         for index in self.tasks_of(process) {
             let core = &self.sim.clients[process].core;
             let Task { role, request, .. } = self.tasks[index];
-            let exchange = request.and_then(|op| core.exchange(core.ops.get(&op)?.exchange?));
+            let exchange = request.and_then(|op| core.cx.exchange(core.ops.get(&op)?.exchange()));
             let is_backlogged = exchange.is_some_and(Exchange::is_backlogged);
             if role == Role::Worker && is_backlogged && self.happens(Feature::Cancels, 15) {
                 self.tasks[index].due = self.sim.now;

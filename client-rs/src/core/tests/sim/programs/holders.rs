@@ -39,7 +39,7 @@ impl Program {
         let (watch, is_wanted) = self.call(task.process, |core, now| {
             let target = Target { prefix: false, key: key.clone() };
             let watch = core.watch(now, target, &Begin::Kept).expect("there is room");
-            (watch, core.poll_line(op, &key, watch))
+            (watch, core.poll_local_queue(op, &key, watch))
         });
         self.sim.recording.note(self.sim.now, format_args!("{op:?} is wanted: {is_wanted}"));
         self.tasks[index].watch = Some((watch, Revision(0)));

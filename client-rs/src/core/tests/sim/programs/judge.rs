@@ -385,10 +385,10 @@ impl Program {
             return;
         }
         let core = &self.sim.clients[process].core;
-        for key in core.leases.ids(|lease| lease.closing.is_none()) {
-            let claims = core.leases[&key].id.and_then(|id| self.sim.authority.state.holds(id));
+        for key in core.leases.keys(|lease| lease.close_exchange().is_none()) {
+            let claims = core.leases[key].id().and_then(|id| self.sim.authority.state.holds(id));
             for number in claims.into_iter().flat_map(|claims| claims.waits) {
-                let is_known = core.ops.any(|op| op.lease == key && op.number == Some(number));
+                let is_known = core.ops.any(|op| op.lease() == key && op.number() == Some(number));
                 let details = format_args!("{number:?} of process {process}");
                 self.judge.demand(is_known, Rule::NoWaitIsForgotten, details);
             }
@@ -480,7 +480,7 @@ impl Program {
         let core = &self.sim.clients[process].core;
         let is_still_wanted = is_own
             && matches!(self.processes[process].life, Life::ClosingSession { .. })
-            && core.leases.any(|own| own.id == Some(lease) && !own.holds.is_empty());
+            && core.leases.any(|own| own.id() == Some(lease) && own.has_holds());
         // A lock-delay may still hold the release of another key back.
         let is_in_use = self.judge.lingering.contains(&lease)
             && authority.state.holds(lease).is_some_and(|claims| {

@@ -142,8 +142,8 @@ impl Program {
     pub(super) fn note_leases(&mut self, process: usize) {
         let leases = &self.sim.clients[process].core.leases;
         let known = &mut self.processes[process].leases;
-        for key in leases.ids(|lease| lease.id.is_some_and(|id| !known.contains_key(&id))) {
-            known.extend(leases[&key].id.map(|id| (id, Arc::clone(&leases[&key].cell))));
+        for key in leases.keys(|lease| lease.id().is_some_and(|id| !known.contains_key(&id))) {
+            known.extend(leases[key].id().map(|id| (id, Arc::clone(leases[key].cell()))));
         }
     }
 

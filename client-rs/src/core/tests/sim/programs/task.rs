@@ -328,6 +328,7 @@ impl Program {
             cell.note_work(Work::Running);
         }
         let core = &self.sim.clients[process].core;
+        let lease = core.ops.get(&op).and_then(|op| core.leases.get(op.lease()));
         let task = &mut self.tasks[index];
         let hold = Hold {
             op,
@@ -335,7 +336,8 @@ impl Program {
             promised_until: self.sim.now.after(cell.remaining(self.sim.now)),
             cell,
             is_under_run,
-            is_in_side_session: core.ops.get(&op).is_some_and(|op| core.is_side_lease(op.lease)),
+            is_in_side_session: lease
+                .is_some_and(|lease| core.sharing.sessions.is_side_lease(lease)),
         };
         self.judge.granted(&hold);
         // Holds in side sessions are rare, so they meet a hang or a close more often.
