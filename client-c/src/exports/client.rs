@@ -119,7 +119,7 @@ extern "C" fn leasehold_dispatch(
         let limit = TimeLimit::from_ms(timeout_ms, "timeout_ms")?;
         let handler = handler.ok_or_else(|| border::null("handler"))?;
         objects::dispatch(client, limit, |event, source, user| {
-            handler(&event.report(source, user), context)
+            handler(&event.report(source, user), context);
         })
     })
 }

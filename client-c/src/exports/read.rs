@@ -81,7 +81,7 @@ extern "C" fn leasehold_list(
         let (limit, client) =
             (TimeLimit::from_ms(timeout_ms, "timeout_ms")?, Client::usable(client)?);
         client.list_to(listing(&client, (prefix, after), keys_max, stale)?, limit, |key| {
-            handler(key, context)
+            handler(key, context);
         })
     })
 }

@@ -64,7 +64,7 @@ impl Client {
         // A panic while connecting must not break a client for which this thread has worked before.
         panic::serve(0);
         panic::install_hook(|id, panic| {
-            _ = handle::peek(Handle::<Self>::of(id), |client| client.fail(panic))
+            _ = handle::peek(Handle::<Self>::of(id), |client| client.fail(panic));
         });
         let events = Events::new()?;
         let (api, worker) = connect(config, limit)?;

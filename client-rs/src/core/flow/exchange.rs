@@ -338,7 +338,7 @@ impl Core {
         }
         match tag.owner {
             Owner::Acquire(op) => {
-                self.acquire_answered(op, outcome_of(result), was_retried, is_uncertain)
+                self.acquire_answered(op, outcome_of(result), was_retried, is_uncertain);
             }
             Owner::Cancel(op) => self.cancel_answered(op, outcome_of(result)),
             Owner::Release(op) => self.release_answered(op, outcome_of(result), was_retried),

@@ -2,14 +2,16 @@
 //!
 //! These steps call each other: when one op leaves, the next has its turn, which may refuse it, so that it leaves too.
 
+use leasehold_protocol::ids::ShardId;
+
 use super::state::Core;
 use crate::core::context::Timer;
 use crate::core::ids::{LeaseKey, OpId, SessionId};
 use crate::core::key::Key;
+use crate::core::lease::Lease;
 use crate::core::op::{Op, Restart, Setback};
 use crate::core::sharing::{OutOfTurn, Turn};
 use crate::error::Failure;
-use leasehold_protocol::ids::ShardId;
 
 impl Core {
     /// Puts an acquire under its session's lease in a shard, which is opened if there is none.
@@ -163,7 +165,7 @@ impl Core {
     /// Stops opening a lease that nobody waits for any more.
     #[inline]
     pub(super) fn forget_if_needless(&mut self, key: LeaseKey) {
-        if self.leases.get(key).is_some_and(|lease| lease.is_needless()) {
+        if self.leases.get(key).is_some_and(Lease::is_needless) {
             self.remove_lease(key);
         }
     }
