@@ -9,7 +9,7 @@ use super::state::Core;
 use crate::core::cell::LossCause;
 use crate::core::ids::OpId;
 use crate::core::op::{
-    Answered, CancelAnswered, ChangeAnswered, Circumstances, Granted, Restart, Verdict,
+    Answered, CancelAnswered, ChangeAnswered, Circumstances, Concluded, Granted, IfGranted, Restart,
 };
 use crate::core::transport::ExchangeId;
 use crate::error::Failure;
@@ -23,7 +23,7 @@ impl Core {
         self.leases[key].queued(number);
         self.send_unsent(key);
         if was_in_overtime {
-            self.start_cancel(id, false);
+            self.start_cancel(id, IfGranted::Keep);
         }
     }
 
@@ -39,7 +39,7 @@ impl Core {
         let Some(op) = self.ops.get_mut(&id) else { return };
         match op.answered(&outcome, is_open) {
             Answered::Final => self.take_outcome(id, outcome, was_retried),
-            Answered::Cancel => self.start_cancel(id, false),
+            Answered::Cancel => self.start_cancel(id, IfGranted::Keep),
             Answered::Evicted(number) => {
                 let key = op.lease();
                 self.leases[key].evicted(self.cx.now, number);
@@ -52,17 +52,17 @@ impl Core {
     pub(super) fn cancel_answered(&mut self, id: OpId, outcome: Result<Outcome, Failure>) {
         let Some(op) = self.ops.get_mut(&id) else { return };
         let next = op.cancel_answered(&outcome);
-        if next != CancelAnswered::Repeat
+        if next != CancelAnswered::Replace
             && let Some((lease, number)) = self.leases.get_mut(op.lease()).zip(op.cancel_number())
         {
             lease.answered(number, false);
         }
         match next {
-            CancelAnswered::Repeat => return self.start_cancel(id, false),
+            CancelAnswered::Replace => return self.start_cancel(id, IfGranted::Keep),
             // A grant that is reported through a cancel may be outdated.
             CancelAnswered::Outcome => self.take_outcome(id, outcome, true),
             CancelAnswered::Remove => self.remove_op(id),
-            CancelAnswered::Release => self.start_release(id, false),
+            CancelAnswered::Release => self.release_quietly(id),
             CancelAnswered::Nothing => {}
         }
         self.serve_behind(id);
@@ -80,9 +80,9 @@ impl Core {
             op.may_meet_leftover(&outcome) && !self.sharing.queues.has_grant_ahead(&self.ops, op);
         let facts = Circumstances { may_be_old, meets_leftover, lease_ttl: lease.ttl() };
         match self.ops[&id].take_outcome(&mut self.cx, outcome, facts) {
-            Verdict::Granted { unanswered } => self.granted(id, unanswered, may_be_old),
-            Verdict::LeaseDead => self.end_lease(key, LossCause::LeaseDead),
-            Verdict::Setback(setback) => {
+            Concluded::Granted { unanswered } => self.granted(id, unanswered, may_be_old),
+            Concluded::LeaseDead => self.end_lease(key, LossCause::LeaseDead),
+            Concluded::Setback(setback) => {
                 self.follow_setback(id, setback);
                 self.send_unsent(key);
             }
@@ -91,7 +91,7 @@ impl Core {
 
     fn granted(&mut self, id: OpId, unanswered: Option<ExchangeId>, may_be_old: bool) {
         let op = &mut self.ops[&id];
-        let (key, holder) = (op.lease(), op.holder());
+        let (key, holder) = (op.lease(), op.holding_lease());
         self.sharing.granted(op);
         self.leases.withdraw(&mut self.cx, unanswered);
         let is_current = self.leases.add_hold(&mut self.cx, op);
@@ -106,8 +106,8 @@ impl Core {
                     self.leases.renew_soon(&mut self.cx, holder);
                 }
             }
-            Granted::LeaveToCancel => self.leases[holder].give_back(op),
-            Granted::Release => self.start_release(id, false),
+            Granted::LeaveToCancel => self.leases[holder].count_as_release(op),
+            Granted::Release => self.release_quietly(id),
         }
         self.serve_behind(id);
         self.call_in_reentrants(id);
@@ -122,7 +122,7 @@ impl Core {
         if op.is_too_late(self.cx.now) {
             return self.give_up(id, Some(Failure::of(ErrorCode::TIMED_OUT)));
         }
-        let holder = &mut self.leases[op.holder()];
+        let holder = &mut self.leases[op.holding_lease()];
         holder.verified(id);
         op.report(&mut self.cx, Arc::clone(holder.cell()));
         if op.options().progress_timeout.is_some() {
@@ -143,7 +143,7 @@ impl Core {
             }
             if op.is_sent() {
                 op.begin_move();
-                self.start_cancel(id, false);
+                self.start_cancel(id, IfGranted::Keep);
             } else {
                 self.restart(id, Restart::Unchanged);
             }

@@ -143,7 +143,7 @@ impl Core {
             self.enter_release(id, false);
             return self.close_lease(key);
         }
-        self.start_release(id, false);
+        self.release_quietly(id);
         if self.ops[&id].is_held_back(self.cx.now) {
             self.stop_awaiting(key, id);
         }

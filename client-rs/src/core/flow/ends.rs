@@ -4,7 +4,7 @@ use super::state::Core;
 use crate::core::cell::LossCause;
 use crate::core::ids::{LeaseKey, OpId};
 use crate::core::lease::{Claims, Lease};
-use crate::core::op::{Loss, Undo};
+use crate::core::op::{IfGranted, Loss, Undo};
 use crate::error::Failure;
 
 impl Core {
@@ -14,8 +14,8 @@ impl Core {
         match op.give_up(&mut self.cx, verdict) {
             Undo::Nothing => {}
             Undo::Remove => self.remove_op(id),
-            Undo::Cancel => self.start_cancel(id, true),
-            Undo::Release => self.start_release(id, false),
+            Undo::Cancel => self.start_cancel(id, IfGranted::Release),
+            Undo::Release => self.release_quietly(id),
         }
     }
 
@@ -26,14 +26,14 @@ impl Core {
         if let Some(setback) = op.patience_after(now, cause) {
             return self.follow_setback(id, setback);
         }
-        let holder = &mut self.leases[op.holder()];
+        let holder = &mut self.leases[op.holding_lease()];
         if cause == LossCause::Forced && op.needs_delay() {
             holder.keep_delay_of(now, op);
         }
         let end = holder.end_of_hold(now, op);
         match op.lose(&mut self.cx, cause, end) {
             Loss::Remove => self.remove_op(id),
-            Loss::Release => self.start_release(id, false),
+            Loss::Release => self.release_quietly(id),
         }
     }
 

@@ -19,7 +19,7 @@ use crate::clock::BootTime;
 use crate::core::call;
 use crate::core::ids::{NO_LEASE, OpId};
 use crate::core::lease::{Lease, risk_of};
-use crate::core::op::is_roll_call;
+use crate::core::op::{IfGranted, is_roll_call};
 use crate::core::owner::{Acks, LeaseAddress, LeaseEnd, Owner, Tag, as_request, outcome_of};
 use crate::core::transport::{
     Answer, Event, Exchange, Finished, Refusal, Retry, Slot, Successor, keeps_out,
@@ -276,7 +276,7 @@ impl Core {
             if self.cx.is_kept_out(refused) {
                 self.give_up(id, Some(refusal.why.clone()));
             } else {
-                self.start_cancel(id, false);
+                self.start_cancel(id, IfGranted::Keep);
             }
         }
         while holds_up_acquires && let Some(id) = self.overtime.pop_front() {

@@ -194,7 +194,7 @@ impl Core {
 
     /// Returns the lease of an acquire, once it is known.
     pub(crate) fn lease_of(&self, id: OpId) -> Option<LeaseId> {
-        self.leases.get(self.ops.get(&id)?.holder())?.id()
+        self.leases.get(self.ops.get(&id)?.holding_lease())?.id()
     }
 
     /// Returns `None` once the lock is reported, or the acquire is over.
@@ -212,7 +212,7 @@ impl Core {
     /// Starts a read of the present state of an acquire; `Event::Answered` follows.
     pub(crate) fn claim(&mut self, now: BootTime, id: OpId) -> Result<CallId, Failure> {
         self.tick(now);
-        let sent = |op: &Op| self.leases.get(op.holder())?.address().zip(op.number());
+        let sent = |op: &Op| self.leases.get(op.holding_lease())?.address().zip(op.number());
         let Some((address, number)) = self.ops.get(&id).and_then(|op| sent(op)) else {
             let text = "the acquire is over, or was not sent yet";
             return Err(Failure::new(ErrorCode::NOT_QUEUED, text));
@@ -284,7 +284,7 @@ impl Core {
             // The clock shows the hold as lost, although the core's timer has not fired yet.
             self.lose_hold(id, cause);
         } else {
-            match self.leases[op.holder()].end_of_hold(self.cx.now, op) {
+            match self.leases[op.holding_lease()].end_of_hold(self.cx.now, op) {
                 LeaseEnd::Close => self.start_release(id, is_awaited),
                 end => self.release_interrupted(id, end, is_awaited),
             }
@@ -311,7 +311,7 @@ impl Core {
     pub(crate) fn renew(&mut self, now: BootTime, id: OpId) -> Result<CallId, Failure> {
         self.admit(now)?;
         let op = self.ops.get(&id).filter(|op| op.is_granted() && !op.lingers());
-        let holder = op.ok_or_else(Failure::hold_has_ended)?.holder();
+        let holder = op.ok_or_else(Failure::hold_has_ended)?.holding_lease();
         if !self.cx.has_room_for_call() {
             return Err(Failure::of(ErrorCode::BUSY));
         }

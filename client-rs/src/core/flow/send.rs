@@ -4,6 +4,7 @@ use leasehold_protocol::error::ErrorCode;
 
 use super::state::Core;
 use crate::core::ids::{LeaseKey, OpId};
+use crate::core::op::IfGranted;
 use crate::error::Failure;
 
 impl Core {
@@ -28,9 +29,9 @@ impl Core {
         }
     }
 
-    pub(super) fn start_cancel(&mut self, id: OpId, releases_grant: bool) {
+    pub(super) fn start_cancel(&mut self, id: OpId, if_granted: IfGranted) {
         let op = &mut self.ops[&id];
-        if let Some(number) = op.cancel(&mut self.cx, releases_grant) {
+        if let Some(number) = op.cancel(&mut self.cx, if_granted) {
             self.leases[op.lease()].begin_cancel(number);
             self.note_change(id);
         }
@@ -40,7 +41,7 @@ impl Core {
     pub(super) fn start_release(&mut self, id: OpId, is_awaited: bool) {
         self.enter_release(id, is_awaited);
         let op = &mut self.ops[&id];
-        let holder = op.holder();
+        let holder = op.holding_lease();
         // The release must name the hold's token, which a change in flight may replace. So it is
         // sent when that change has ended.
         if op.is_changing() {
@@ -52,6 +53,11 @@ impl Core {
         self.leases.arm(&mut self.cx, holder);
     }
 
+    /// Releases a hold, and tells nobody of the outcome.
+    pub(super) fn release_quietly(&mut self, id: OpId) {
+        self.start_release(id, false);
+    }
+
     /// Makes a hold one of its lease's releases, without sending anything.
     #[inline]
     pub(super) fn enter_release(&mut self, id: OpId, is_awaited: bool) {
@@ -61,7 +67,7 @@ impl Core {
                 self.leases.drop_change(&mut self.cx, op, change);
             }
         }
-        let holder = &self.leases[op.holder()];
+        let holder = &self.leases[op.holding_lease()];
         op.begin_release(&mut self.cx, is_awaited, holder.ttl());
         if op.own_lease().is_some() {
             self.sharing.queues.go_ahead(op);
@@ -73,7 +79,7 @@ impl Core {
     #[inline]
     pub(super) fn send_release(&mut self, id: OpId) {
         let op = &mut self.ops[&id];
-        let holder = &self.leases[op.holder()];
+        let holder = &self.leases[op.holding_lease()];
         // A close ends the hold anyway.
         if holder.close_exchange().is_none() {
             op.send_release(&mut self.cx, holder.ttl());

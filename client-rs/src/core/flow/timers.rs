@@ -9,7 +9,7 @@ use crate::core::event::Event;
 use crate::core::ids::{CallId, CohortId, LeaseKey, OpId, SessionId};
 use crate::core::key::Key;
 use crate::core::lease::Lease;
-use crate::core::op::{Due, Obstruction, WaitEnded};
+use crate::core::op::{Due, IfGranted, Obstruction, WaitEnded};
 use crate::core::sharing::{CohortDue, Departure, MOVES_MAX, Stranded};
 use crate::error::Failure;
 
@@ -81,7 +81,7 @@ impl Core {
         let found = self.sharing.obstruction(&self.ops, &self.leases, &self.ops[&id]);
         self.ops[&id].requeue_checked(&mut self.cx, found);
         if found == Obstruction::Deadlock {
-            self.start_cancel(id, false);
+            self.start_cancel(id, IfGranted::Keep);
         }
     }
 
@@ -94,7 +94,7 @@ impl Core {
         }
         match self.ops[&id].wait_ended(&self.cx) {
             WaitEnded::Overtime => {}
-            WaitEnded::Cancel => self.start_cancel(id, false),
+            WaitEnded::Cancel => self.start_cancel(id, IfGranted::Keep),
             WaitEnded::TakeTurns => self.take_turns(id),
             WaitEnded::TimeOut => self.fail(id, Failure::of(ErrorCode::TIMED_OUT)),
         }

@@ -12,7 +12,7 @@ use super::versions::Versions;
 use crate::clock::BootTime;
 use crate::core::cell::RiskCause;
 use crate::core::context::Context;
-use crate::core::ids::{LeaseKey, NO_SESSION, OpId};
+use crate::core::ids::{NO_SESSION, OpId};
 use crate::core::op::{Change, Op, Ops};
 use crate::core::owner::Acks;
 use crate::core::transport::ExchangeId;
@@ -147,7 +147,7 @@ impl Lease {
 
     /// Counts a hold as a release from now on.
     #[inline]
-    pub(crate) fn give_back(&mut self, op: &Op) {
+    pub(crate) fn count_as_release(&mut self, op: &Op) {
         self.forget_hold(op);
         self.releasing.insert(op.id());
     }
@@ -187,8 +187,8 @@ impl Leases {
     pub(crate) fn add_taken_over(&mut self, cx: &mut Context, op: &Op) {
         // The op's deadline comes first: without an answer, the hold is not known to be lost.
         self.add_own_lease(cx, op, cx.call_deadline().after(Duration::from_millis(1)));
-        self.renew_soon(cx, op.holder());
-        self.arm(cx, op.holder());
+        self.renew_soon(cx, op.holding_lease());
+        self.arm(cx, op.holding_lease());
     }
 
     fn add_own_lease(&mut self, cx: &mut Context, op: &Op, kept_until: BootTime) {
@@ -204,7 +204,7 @@ impl Leases {
             is_renewed: op.options().min_hold,
             versions: Versions::of_own_lease(),
             kept_until,
-            ..Lease::new(op.holder(), op.shard(), own.secret, ttl, RiskCause::NotRenewed)
+            ..Lease::new(op.holding_lease(), op.shard(), own.secret, ttl, RiskCause::NotRenewed)
         };
         lease.insert_hold(op);
         cx.transport.allow_for_ttl(ttl);
@@ -215,13 +215,13 @@ impl Leases {
     #[inline]
     pub(crate) fn begin_release(&mut self, op: &Op) {
         if let Some(own) = op.own_lease() {
-            self[own].give_back(op);
+            self[own].count_as_release(op);
         }
         if let Some(lease) = self.get_mut(op.lease())
             && op.own_lease().is_none()
             && let Some(number) = op.release_number()
         {
-            lease.give_back(op);
+            lease.count_as_release(op);
             lease.numbers.begin(number);
         }
     }
@@ -251,10 +251,10 @@ impl Leases {
             }
         }
         if let Some(cancel) = op.cancel_exchange() {
-            self.withdraw_numbered(cx, op.lease(), cancel, op.cancel_number());
+            self.withdraw_numbered(cx, op, cancel, Op::cancel_number);
         }
         if let Some(release) = op.release_exchange() {
-            self.withdraw_numbered(cx, op.lease(), release, op.release_number());
+            self.withdraw_numbered(cx, op, release, Op::release_number);
         }
         for key in [Some(op.lease()), op.own_lease()].into_iter().flatten() {
             if let Some(lease) = self.get_mut(key) {
@@ -269,14 +269,17 @@ impl Leases {
     fn withdraw_numbered(
         &mut self,
         cx: &mut Context,
-        key: LeaseKey,
+        op: &Op,
         exchange: ExchangeId,
-        number: Option<Number>,
+        number_of: fn(&Op) -> Option<Number>,
     ) {
         if !cx.transport.exchanges().contains(exchange) {
             return;
         }
-        if let Some((lease, number)) = self.get_mut(key).zip(number) {
+        // A hold that was taken over has no such lease, and its number may be anything.
+        if let Some(lease) = self.get_mut(op.lease())
+            && let Some(number) = number_of(op)
+        {
             lease.numbers.settle(number, true);
         }
         self.withdraw(cx, Some(exchange));

@@ -20,10 +20,10 @@ impl Lease {
 impl Leases {
     /// Makes the renewals of a hold's lease, and of that lease's `siblings`, depend on the progress of its work.
     pub(crate) fn watch_progress(&mut self, hold: &Op, siblings: &[LeaseKey]) {
-        let lease = &mut self[hold.holder()];
+        let lease = &mut self[hold.holding_lease()];
         lease.watched.extend(hold.cell().map(|cell| (hold.id(), Arc::clone(cell))));
         if let Some(membership) = lease.membership {
-            self.watched.insert((membership.family, hold.holder()));
+            self.watched.insert((membership.family, hold.holding_lease()));
         }
         for sibling in siblings {
             self.end_calm(*sibling);

@@ -57,7 +57,7 @@ impl Leases {
         op: &Op,
         timeout_ms: u32,
     ) -> Option<Request> {
-        let lease = self.get_mut(op.holder())?;
+        let lease = self.get_mut(op.holding_lease())?;
         if op.own_lease().is_some() {
             return op.own_release_request(cx, (lease.address()?, lease.ttl), timeout_ms);
         }

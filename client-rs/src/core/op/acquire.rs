@@ -17,7 +17,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{Number, ShardId};
 use leasehold_protocol::outcome::{Grant, Outcome};
 
-use super::phase::{Attempt, Hold, Phase};
+use super::phase::{Attempt, Hold, IfGranted, Phase};
 use super::restart::{Restart, Setback};
 use super::state::Op;
 use crate::clock::BootTime;
@@ -51,7 +51,7 @@ pub(crate) enum Answered {
 
 /// What the final outcome of an acquire calls for.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Concluded {
     /// Add the hold to its lease, withdraw the `unanswered` request, and call `after_grant`.
     Granted {
         unanswered: Option<ExchangeId>,
@@ -203,22 +203,22 @@ impl Op {
         cx: &mut Context,
         outcome: Result<Outcome, Failure>,
         facts: Circumstances,
-    ) -> Verdict {
+    ) -> Concluded {
         let may_wait_on = !self.wait.has_expired && !self.wait.is_abandoned && !self.is_leaving();
         let failure = match outcome {
             Ok(Outcome::Granted(grant)) => return self.granted(cx, grant),
-            _ if facts.meets_leftover && may_wait_on => return Verdict::Setback(self.pause(cx)),
+            _ if facts.meets_leftover && may_wait_on => return Concluded::Setback(self.pause(cx)),
             _ if facts.meets_leftover => self.cancelled(),
             Ok(outcome) => self.failure_of(&outcome),
             Err(failure) => failure,
         };
         let is_wanted = !self.wait.is_abandoned;
-        Verdict::Setback(match failure.code {
+        Concluded::Setback(match failure.code {
             ErrorCode::LEASE_DEAD => {
                 if let Some(attempt) = self.phase.attempt_mut() {
                     attempt.found_lease_dead = !facts.may_be_old;
                 }
-                return Verdict::LeaseDead;
+                return Concluded::LeaseDead;
             }
             ErrorCode::CANCELLED if is_wanted && self.wait.requeue.is_moving => {
                 Setback::Restart(Restart::Requeue)
@@ -280,7 +280,7 @@ impl Op {
     }
 
     #[inline]
-    fn granted(&mut self, cx: &mut Context, grant: Grant) -> Verdict {
+    fn granted(&mut self, cx: &mut Context, grant: Grant) -> Concluded {
         let (&Attempt { number, exchange, .. }, late_cancel) = match &self.phase {
             Phase::Sent(attempt) | Phase::Queued(attempt) => (attempt, None),
             Phase::Cancelling(attempt, cancel) => (attempt, Some(*cancel)),
@@ -288,7 +288,7 @@ impl Op {
         };
         let own_lease = self.own.map(|_| LeaseKey(cx.fresh_id()));
         self.phase = Phase::Verifying(Hold { number, grant, own_lease, late_cancel });
-        Verdict::Granted { unanswered: exchange }
+        Concluded::Granted { unanswered: exchange }
     }
 
     /// Decides what becomes of a new hold. `is_current` says whether its lease vouches for it.
@@ -298,7 +298,7 @@ impl Op {
         if self.wait.is_abandoned {
             // A cancel ends with the session's lease, which a hold's own lease may outlive.
             let cancel_releases_it = hold.own_lease.is_none()
-                && hold.late_cancel.is_some_and(|cancel| cancel.releases_grant);
+                && hold.late_cancel.is_some_and(|cancel| cancel.if_granted == IfGranted::Release);
             if !cancel_releases_it {
                 return Granted::Release;
             }

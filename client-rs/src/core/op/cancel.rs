@@ -1,23 +1,24 @@
-//! Undoes an acquire whose wait is over, or whose caller has left.
+//! Undoes an acquire whose wait is over, or that nobody wants any more (`give_up`).
 //!
 //! A cancel has the number that its acquire reserved for it, and is retried until it is answered or the lease has
-//! ended. It can cross a grant. A lock that nobody wants is then released in one of three ways:
+//! ended. It can cross a grant. If nobody wants the lock, it is then released like this:
 //!
-//! | The client learns of the grant | The lock is released by | Decided in |
+//! | What happens first | The lock is released by | Decided in |
 //! |---|---|---|
-//! | before the caller leaves | a release | `give_up` |
-//! | later, and the cancel was sent for a caller that had left | that cancel, in the cluster | `after_grant`, `cancel_answered` |
-//! | later, and the cancel was sent for another reason | a release | `after_grant` |
+//! | the grant arrives, and then the op is given up | a release | `give_up` |
+//! | it is given up, and its cancel is answered | that cancel, in the cluster | `cancel_answered` |
+//! | it is given up, and the grant arrives | that cancel, or a release if the cancel fails to | `after_grant`, `cancel_answered` |
+//! | the same, for a hold with its own lease | a release | `after_grant` |
+//! | a cancel with `IfGranted::Keep` is sent, and then it is given up | a release | `after_grant` |
 //!
-//! A hold with its own lease always gets a release. If the caller still waits, the lock is reported, unless that is
-//! too late for its limit (`is_too_late`).
+//! If the caller still waits, the lock is reported, unless that is too late for its limit (`is_too_late`).
 
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::outcome::Outcome;
 
-use super::phase::{Cancel, Phase};
+use super::phase::{Cancel, IfGranted, Phase};
 use super::state::Op;
 use crate::core::context::{Context, Timer};
 use crate::core::owner::Owner;
@@ -41,8 +42,8 @@ pub(crate) enum Undo {
 pub(crate) enum CancelAnswered {
     /// It is the outcome of the acquire. Pass it to `take_outcome`.
     Outcome,
-    /// A node has used the number for a cancel that releases nothing (`Answered::Evicted`). Send that one.
-    Repeat,
+    /// A node has used the number for a cancel with `IfGranted::Keep` (`Answered::Evicted`). Send such a one instead.
+    Replace,
     /// The cancel has released the hold, or one entry of it.
     Remove,
     /// The hold is unwanted, and the cancel has not released it.
@@ -62,7 +63,7 @@ impl Op {
         match &self.phase {
             // Until it is confirmed, it still belongs to the other client.
             _ if self.was_taken_over() => Undo::Remove,
-            Phase::Restarting
+            Phase::Unassigned
             | Phase::InLocalQueue { .. }
             | Phase::Ready
             | Phase::Pausing { .. } => Undo::Remove,
@@ -79,12 +80,11 @@ impl Op {
     }
 
     /// Sends a cancel, and returns its number. Does nothing if the acquire is granted or being cancelled.
-    pub(crate) fn cancel(&mut self, cx: &mut Context, releases_grant: bool) -> Option<Number> {
+    pub(crate) fn cancel(&mut self, cx: &mut Context, if_granted: IfGranted) -> Option<Number> {
         if !matches!(self.phase, Phase::Sent(_) | Phase::Queued(_)) {
             return None;
         }
-        let cancel =
-            Cancel { exchange: cx.submit(Owner::Cancel(self.id), self.shard), releases_grant };
+        let cancel = Cancel { exchange: cx.submit(Owner::Cancel(self.id), self.shard), if_granted };
         self.phase.advance(|phase| match phase {
             Phase::Sent(attempt) | Phase::Queued(attempt) => Phase::Cancelling(attempt, cancel),
             other => other,
@@ -104,7 +104,8 @@ impl Op {
     }
 
     pub(crate) fn cancel_command(&self, caller: Caller) -> Option<Command> {
-        Some(Command::Cancel { caller, release_if_granted: self.phase.cancel()?.releases_grant })
+        let release_if_granted = self.phase.cancel()?.if_granted == IfGranted::Release;
+        Some(Command::Cancel { caller, release_if_granted })
     }
 
     pub(crate) fn cancel_answered(&mut self, outcome: &Result<Outcome, Failure>) -> CancelAnswered {
@@ -116,12 +117,12 @@ impl Op {
                     outcome,
                     Ok(Outcome::Refused { code: ErrorCode::NUMBER_CONFLICT, .. })
                 );
-                let must_repeat = cancel.releases_grant && is_conflict;
+                let must_replace = cancel.if_granted == IfGranted::Release && is_conflict;
                 self.phase.advance(|phase| match phase {
                     Phase::Cancelling(attempt, _) => Phase::Sent(attempt),
                     other => other,
                 });
-                if must_repeat { CancelAnswered::Repeat } else { CancelAnswered::Outcome }
+                if must_replace { CancelAnswered::Replace } else { CancelAnswered::Outcome }
             }
             Phase::Unwanted(hold) => {
                 hold.late_cancel = None;

@@ -47,7 +47,7 @@ impl Passed {
 }
 
 impl Op {
-    /// Returns what another client needs, if it is held. The arguments are those of its `holder`.
+    /// Returns what another client needs, if it is held. The arguments are those of its `holding_lease`.
     pub(crate) fn passed(&self, secret: Secret, ttl_ms: u32) -> Option<Passed> {
         let Phase::Held(Hold { number, grant, .. }, _) = self.phase else { return None };
         let Grant { lease, token, floor, .. } = grant;

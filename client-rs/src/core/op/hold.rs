@@ -30,7 +30,7 @@ pub(crate) enum Loss {
 }
 
 impl Op {
-    /// Gives a hold, which is current, to its caller. `validity` is that of its `holder`.
+    /// Gives a hold, which is current, to its caller. `validity` is that of its `holding_lease`.
     #[inline]
     pub(crate) fn report(&mut self, cx: &mut Context, validity: Arc<LeaseCell>) {
         let Phase::Verifying(hold) = self.phase else { unreachable!("a hold is reported once") };

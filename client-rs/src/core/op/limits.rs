@@ -73,7 +73,7 @@ impl Op {
     pub(crate) fn timer_due(&mut self, cx: &mut Context, lease: LeaseStatus) -> Due {
         match self.phase {
             Phase::Releasing(..) => Due::Release,
-            Phase::Restarting => Due::StartAgain,
+            Phase::Unassigned => Due::StartAgain,
             _ if self.wait.requeue.check_at <= cx.now => Due::CheckRequeue,
             Phase::Pausing { until } if until <= cx.now && cx.now < self.wait.until => {
                 self.phase = Phase::Ready;

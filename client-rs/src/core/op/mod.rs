@@ -20,15 +20,15 @@ mod state;
 mod tests;
 mod waiting;
 
-pub(super) use self::acquire::{Answered, Circumstances, Granted, Verdict};
+pub(super) use self::acquire::{Answered, Circumstances, Concluded, Granted};
 pub(super) use self::cancel::{CancelAnswered, Undo};
 pub(super) use self::change::ChangeAnswered;
 pub(crate) use self::handover::Passed;
 pub(super) use self::hold::Loss;
 pub(crate) use self::limits::LAST_ANSWER;
 pub(super) use self::limits::{Due, LeaseStatus, WaitEnded};
-pub(super) use self::phase::Change;
 pub(crate) use self::phase::Intent;
+pub(super) use self::phase::{Change, IfGranted};
 pub(super) use self::release::STOPPING_SHARE;
 pub(super) use self::requeue::Obstruction;
 pub(super) use self::restart::{Restart, Setback};

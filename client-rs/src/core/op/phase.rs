@@ -1,29 +1,37 @@
 //! The phases of an op.
 //!
 //! ```text
-//!  acquire
-//!     │  ┌─────────────────── a new lease ─────────────────── Restarting ◀── restart, from any phase
-//!     ▼  ▼                                                                   before Held
-//!  InLocalQueue ── its turn ──▶ Ready ◀── pause over ── Pausing
-//!                                │  ▲                      ▲
-//!              room in the lease │  │ a node has           │ refused because
-//!                                ▼  │ cancelled it         │ of a leftover
-//!                               Sent ─── queued ───▶ Queued
-//!                                │ │                  │ │
-//!                        granted │ └─▶ Cancelling ◀───┘ │ granted       cancel: its wait is over, its
-//!                                │      │        │      │               caller has left, or it must move
-//!                                ▼      │granted │      │
-//!  take_over ─────────────▶ Verifying ◀─┘        │      │
-//!                             │  │  ▲────────────│──────┘
-//!                     current │  │               │ granted, and the cancel will release it
-//!                             ▼  │               ▼
-//!                           Held │ too late,  Unwanted
-//!                     release │  │ or caller     │ the cancel has not released it after all
-//!                             ▼  ▼ has left      │
-//!                           Releasing ◀──────────┘
+//!               ┌───────▶ InLocalQueue               Pausing
+//!       another │              │ its turn            │     ▲
+//!      is ahead │              ▼                     │     │ a leftover is in its way
+//!  Unassigned ──┴──────────▶ Ready ◀─────────────────┘     │
+//!               a lease        │ a number                  │
+//!                              ▼                           │
+//!            ┌────────────── Sent ─────────────────────────┘
+//!            │                 │ │
+//!            │          queued ▼ └─────────┐ its limit ends, its caller
+//!    granted ├───────────── Queued ────────┤ leaves, or it must make way
+//!            │                             ▼
+//!            ├──────────────────────── Cancelling ── cancelled, or released by the cancel ──▶ removed
+//!            ▼
+//!        Verifying ── nobody wants it, and ──▶ Unwanted ── released by the cancel ──▶ removed
+//!         │     │     its cancel releases it      │
+//! current │     │ nobody wants it,                │ not released
+//!         ▼     ▼ or it is too late               │ by the cancel
+//!       Held ─▶ Releasing ◀───────────────────────┘
+//!                   └── confirmed ──▶ removed
 //! ```
 //!
-//! An op can be removed in any phase: it has failed, its hold is lost or handed over, or its release is confirmed.
+//! The diagram leaves out:
+//!
+//! | From | To | When |
+//! |---|---|---|
+//! | any phase | removed | it fails, or its hold is lost or handed over |
+//! | any phase up to `Verifying` | `Unassigned` | it restarts (`restart`) |
+//! | any phase up to `Sent` | `Ready` | it moves to another lease |
+//! | `Sent`, `Queued` | `Ready` | a node has cancelled it in the client's name |
+//! | `Cancelling` | `Sent` | the cancel is answered. That answer then counts as the acquire's own |
+//! | nothing | `Verifying` | it is taken over from another client (`handover`) |
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,8 +49,8 @@ use crate::error::Failure;
 
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// It has no lease. Its timer gives it one, so that it never joins a lease that is being ended.
-    Restarting,
+    /// It has no lease. After a restart its timer gives it one, so that it never joins a lease that is being ended.
+    Unassigned,
     /// Another acquire of its session is ahead at this key.
     InLocalQueue {
         key: Key,
@@ -85,8 +93,15 @@ pub(super) struct Attempt {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cancel {
     pub(super) exchange: ExchangeId,
-    /// See `Command::Cancel`. A retry has the same body, so this never changes.
-    pub(super) releases_grant: bool,
+    pub(super) if_granted: IfGranted,
+}
+
+/// What a cancel does in the cluster if its acquire has been granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfGranted {
+    /// It answers with the grant.
+    Keep,
+    Release,
 }
 
 /// What the cluster has granted.
@@ -219,7 +234,7 @@ impl Phase {
     /// Moves to the next phase, which takes over the data of this one.
     #[inline]
     pub(super) fn advance(&mut self, next: impl FnOnce(Self) -> Self) {
-        let present = std::mem::replace(self, Self::Restarting);
+        let present = std::mem::replace(self, Self::Unassigned);
         *self = next(present);
     }
 }

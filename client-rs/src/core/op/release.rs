@@ -80,7 +80,7 @@ impl Op {
         }
     }
 
-    /// Sends the release, unless a lock-delay holds it back. `ttl` is that of its `holder`.
+    /// Sends the release, unless a lock-delay holds it back. `ttl` is that of its `holding_lease`.
     #[inline]
     pub(crate) fn send_release(&mut self, cx: &mut Context, ttl: Duration) {
         if self.is_held_back(cx.now) {

@@ -65,7 +65,7 @@ impl Op {
             lease: NO_LEASE,
             shard,
             wait: Waiting::new(cx, wait),
-            phase: Phase::Restarting,
+            phase: Phase::Unassigned,
         })
     }
 
@@ -272,7 +272,7 @@ impl Op {
 
     /// Returns the lease that holds it, or else the one under which it waits.
     #[inline]
-    pub(crate) fn holder(&self) -> LeaseKey {
+    pub(crate) fn holding_lease(&self) -> LeaseKey {
         self.own_lease().unwrap_or(self.lease)
     }
 

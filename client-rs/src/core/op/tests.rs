@@ -53,20 +53,20 @@ fn sent() -> (Context, Box<Op>) {
 #[test]
 fn an_unwanted_grant_is_released_by_its_cancel_or_else_by_a_release() {
     let released = Outcome::Released { token: Token(1), revision: Revision(2) };
-    for (releases_grant, cancel_outcome, after_grant, after_cancel) in [
-        (true, released, Granted::LeaveToCancel, CancelAnswered::Remove),
+    for (if_granted, cancel_outcome, after_grant, after_cancel) in [
+        (IfGranted::Release, released, Granted::LeaveToCancel, CancelAnswered::Remove),
         (
-            true,
+            IfGranted::Release,
             refused(ErrorCode::NUMBER_CONFLICT),
             Granted::LeaveToCancel,
             CancelAnswered::Release,
         ),
-        (false, GRANTED, Granted::Release, CancelAnswered::Nothing),
+        (IfGranted::Keep, GRANTED, Granted::Release, CancelAnswered::Nothing),
     ] {
         let (mut cx, mut op) = sent();
-        op.cancel(&mut cx, releases_grant);
+        op.cancel(&mut cx, if_granted);
         assert_eq!(op.give_up(&mut cx, None), Undo::Nothing);
-        assert!(matches!(op.take_outcome(&mut cx, Ok(GRANTED), FRESH), Verdict::Granted { .. }));
+        assert!(matches!(op.take_outcome(&mut cx, Ok(GRANTED), FRESH), Concluded::Granted { .. }));
         assert_eq!(op.after_grant(true, false), after_grant);
         assert_eq!(op.cancel_answered(&Ok(cancel_outcome)), after_cancel);
     }
@@ -76,13 +76,13 @@ fn an_unwanted_grant_is_released_by_its_cancel_or_else_by_a_release() {
 fn a_leftover_that_a_cancel_reports_withdraws_the_unanswered_acquire() {
     let (mut cx, mut op) = sent();
     let acquire = op.exchange();
-    op.cancel(&mut cx, false);
+    op.cancel(&mut cx, IfGranted::Keep);
     let outcome = Ok(refused(ErrorCode::HOLD_FORCED));
     assert_eq!(op.cancel_answered(&outcome), CancelAnswered::Outcome);
     let verdict = op.take_outcome(&mut cx, outcome, LEFTOVER);
     assert!(acquire.is_some());
     assert!(
-        matches!(verdict, Verdict::Setback(Setback::Pause { unanswered }) if unanswered == acquire)
+        matches!(verdict, Concluded::Setback(Setback::Pause { unanswered }) if unanswered == acquire)
     );
 }
 
@@ -90,17 +90,17 @@ fn a_leftover_that_a_cancel_reports_withdraws_the_unanswered_acquire() {
 fn a_refusal_of_one_attempt_is_not_the_verdict_of_the_next() {
     let (mut cx, mut op) = sent();
     assert_eq!(op.answered(&Err(Failure::of(ErrorCode::QUEUE_FULL)), true), Answered::Cancel);
-    op.cancel(&mut cx, false);
+    op.cancel(&mut cx, IfGranted::Keep);
     let leftover = Ok(refused(ErrorCode::HOLD_FORCED));
     op.cancel_answered(&leftover);
     op.take_outcome(&mut cx, leftover, LEFTOVER);
     cx.now = cx.now.after(SECOND);
     assert!(matches!(op.timer_due(&mut cx, LeaseStatus::default()), Due::Send));
     op.send(&mut cx, Number(4));
-    op.cancel(&mut cx, false);
+    op.cancel(&mut cx, IfGranted::Keep);
     let cancelled = Ok(Outcome::Cancelled { revision: Revision(2) });
     op.cancel_answered(&cancelled);
-    let Verdict::Setback(Setback::Fail(failure)) = op.take_outcome(&mut cx, cancelled, FRESH)
+    let Concluded::Setback(Setback::Fail(failure)) = op.take_outcome(&mut cx, cancelled, FRESH)
     else {
         panic!("it goes on");
     };
