@@ -240,7 +240,7 @@ impl Leases {
         change.fail(cx);
     }
 
-    /// Withdraws the requests of an op that was removed, and takes it out of its leases.
+    /// Withdraws the requests of an op that was removed, and takes it out of its session's lease.
     #[inline]
     pub(crate) fn forget(&mut self, cx: &mut Context, op: &Op) {
         if let Some(acquire) = op.exchange() {
@@ -256,12 +256,11 @@ impl Leases {
         if let Some(release) = op.release_exchange() {
             self.withdraw_numbered(cx, op, release, Op::release_number);
         }
-        for key in [Some(op.lease()), op.own_lease()].into_iter().flatten() {
-            if let Some(lease) = self.get_mut(key) {
-                lease.pending.remove(&op.id());
-                lease.releasing.remove(&op.id());
-                lease.forget_hold(op);
-            }
+        // A lease of its own is removed with it.
+        if let Some(lease) = self.get_mut(op.lease()) {
+            lease.pending.remove(&op.id());
+            lease.releasing.remove(&op.id());
+            lease.forget_hold(op);
         }
     }
 
