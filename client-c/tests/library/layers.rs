@@ -47,7 +47,7 @@ fn no_layer_does_the_work_of_another() {
 
 #[test]
 fn the_objects_form_no_circle() {
-    let order = "task keep_alive hold notices kinds expiry client lock answer request release call \
+    let order = "hold task keep_alive notices kinds expiry client lock answer request release call \
                  watch group session standby wanted changes reads close dispatch mod";
     let order: Vec<_> = order.split(' ').collect();
     let directory = package_dir().join("src/objects");
