@@ -70,7 +70,7 @@ impl Owned {
         // A watch is refused only if the client has failed, which loses the lock.
         match self {
             Self::Keys(guard) => {
-                let keys = guard.holds().into_iter().map(|(key, _)| key.to_owned());
+                let keys = guard.keys().map(|key| String::from_utf8_lossy(key).into_owned());
                 keys.zip(guard.release_requests().unwrap_or_default()).collect()
             }
             Self::Partition(_) => Vec::new(),

@@ -97,12 +97,16 @@ fn grant_of(owned: &Owned, index: usize) -> Result<BoxFuture<Result<Granted, Err
     let monitor = owned.hold().monitor;
     let (token, floor) = (monitor.token(), monitor.floor());
     Ok(match owned {
-        Owned::Keys(guard) if index < guard.holds().len() => {
-            let (token, slots) = (guard.holds()[index].1, guard.slots());
-            // Only the floors of several keys must be read.
-            let floors = guard.as_single().is_none().then(|| guard.floors());
+        Owned::Keys(guard) if index < guard.keys().count() => {
+            let slots = guard.slots();
+            // The monitor knows the token and the floor of a single key, and asking it makes no thread a user.
+            let of_several =
+                guard.as_single().is_none().then(|| (guard.holds()[index].1, guard.floors()));
             Box::pin(async move {
-                let floor = if let Some(floors) = floors { floors.await?[index] } else { floor };
+                let (token, floor) = match of_several {
+                    Some((token, floors)) => (token, floors.await?[index]),
+                    None => (token, floor),
+                };
                 Ok((token, floor, slots.await?.swap_remove(index)))
             })
         }

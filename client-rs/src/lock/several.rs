@@ -223,7 +223,9 @@ impl MultiGuard {
         self.guard
     }
 
-    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    /// Unlike `holds`, this does not count as a use of the lock.
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let single = self.as_single().map(|guard| guard.key().as_bytes());
         single.into_iter().chain(self.keys.iter().map(Vec::as_slice))
     }
