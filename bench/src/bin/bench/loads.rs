@@ -4,7 +4,7 @@ use std::io;
 
 use leasehold_bench::growth::holders::Holders;
 use leasehold_bench::load::tasks::Keys;
-use leasehold_bench::load::{Mode, Outcome, Plan, Target};
+use leasehold_bench::load::{Client, Mode, Outcome, Plan, Target};
 use leasehold_bench::page::{Spread, Table, number};
 use leasehold_bench::stats::median_index;
 use leasehold_bench::{timeline, watching};
@@ -32,7 +32,12 @@ pub(crate) fn run(
     seconds: u64,
     report: &mut Report,
 ) -> io::Result<()> {
-    with_target(cli, false, report, |cluster, target, report| {
+    if sender.secured && (sender.sessions > 0 || sender.client == Client::Bare) {
+        return Err(io::Error::other(
+            "bare connections, which `--sessions` uses too, cannot be secured",
+        ));
+    }
+    with_target(cli, sender.secured, report, |cluster, target, report| {
         let start = || Holders::start(target.leader, sender.sessions);
         let holders = (sender.sessions > 0).then(start).transpose()?;
         run_load(
@@ -57,8 +62,13 @@ fn with_target(
     work: impl FnOnce(&Cluster, &Target, &mut Report) -> io::Result<()>,
 ) -> io::Result<()> {
     process::raise_open_files()?;
-    let cluster = Cluster::start(spec(cli, tls)?)?;
-    let (target, term) = (Target::of(&cluster)?, cluster.newest_term());
+    let spec = spec(cli, tls)?;
+    let name = spec.name.clone();
+    let cluster = Cluster::start(spec)?;
+    let (mut target, term) = (Target::of(&cluster)?, cluster.newest_term());
+    if tls {
+        target.config = target.config.cluster(name);
+    }
     println!(
         "nodes in {}; process ids, leader first: {:?}",
         cluster.path().display(),

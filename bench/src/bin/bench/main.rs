@@ -82,11 +82,19 @@ struct Sender {
     /// Number of sessions that another process keeps meanwhile, with a lock each and a TTL of 10 s.
     #[arg(long, default_value_t = Self::USUAL.sessions)]
     sessions: usize,
+    /// Use TLS and permissions, and name the cluster to the Rust library, as the settings from `init` do.
+    #[arg(long)]
+    secured: bool,
 }
 
 impl Sender {
-    const USUAL: Self =
-        Self { client: Client::Library, connections: 8, one_key: false, sessions: 0 };
+    const USUAL: Self = Self {
+        client: Client::Library,
+        connections: 8,
+        one_key: false,
+        sessions: 0,
+        secured: false,
+    };
 }
 
 #[derive(Subcommand)]
