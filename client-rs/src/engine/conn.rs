@@ -1,4 +1,7 @@
 //! One connection: a task that reads and writes a socket at the same time.
+//!
+//! A reply wakes that task, so whatever it polls adds to the cost of every request. All that is rare is therefore
+//! polled only when it has woken the task itself (`when_woken`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,6 +9,7 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_dial::is_retransmitting;
 use leasehold_protocol::error::ErrorCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -51,6 +55,22 @@ impl Link {
     }
 }
 
+/// A stream, which the core has not been told of yet.
+struct Opened {
+    stream: Stream,
+    /// `None` if the core makes the handshake.
+    greeting: Option<Greeting>,
+    /// What it was opened with, and where, unless the client has no keys.
+    keys: Option<(Arc<Keys>, SocketAddr)>,
+}
+
+/// Why the task of a connection ends.
+enum End {
+    /// The core has asked for that.
+    Closed,
+    Failed(Failure),
+}
+
 /// Starts the task of a connection, which connects first unless a node has been `greeted`.
 pub(super) fn start(
     engine: &Arc<Engine>,
@@ -64,15 +84,34 @@ pub(super) fn start(
 }
 
 async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Box<Greeted>>) {
-    let Some(closed) = engine.lock().links.get(&conn).map(|link| Arc::clone(&link.closed)) else {
-        return;
+    let signals = |link: &Link| (Arc::clone(&link.closed), Arc::clone(&link.inspection));
+    let Some((closed, inspection)) = engine.lock().links.get(&conn).map(signals) else { return };
+    let opened = tokio::select! {
+        opened = Box::pin(open(&engine, conn, &addr, greeted)) => opened.map_err(End::Failed),
+        () = closed.notified() => Err(End::Closed),
     };
-    let why = tokio::select! {
-        why = serve(&engine, conn, &addr, greeted) => why,
-        () = closed.notified() => {
-            engine.enter(|inner, _| inner.counters.disconnects += 1);
-            return shielded(|| tracing::info!(addr, "closed the connection"));
+    let end = match opened {
+        Ok(Opened { stream, greeting, keys }) => {
+            let socket = stream.descriptor();
+            let rare = when_woken(async {
+                tokio::select! {
+                    () = closed.notified() => {}
+                    never = inspect(&engine, &inspection, socket) => never,
+                    never = follow_keys(&engine, conn, &addr, keys) => never,
+                    never = dial::prefetch(&engine) => never,
+                }
+            });
+            tokio::select! {
+                biased;
+                () = rare => End::Closed,
+                why = serve(&engine, conn, &addr, stream, greeting) => End::Failed(why),
+            }
         }
+        Err(end) => end,
+    };
+    let End::Failed(why) = end else {
+        engine.enter(|inner, _| inner.counters.disconnects += 1);
+        return shielded(|| tracing::info!(addr, "closed the connection"));
     };
     let refusal = engine.enter(|inner, now| {
         inner.counters.disconnects += 1;
@@ -91,56 +130,52 @@ async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Bo
     }
 }
 
-/// Returns why the connection has ended.
-async fn serve(
+/// Gives a future a waker of its own, so that other reasons to wake its task do not poll it.
+async fn when_woken(future: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([future]).next().await;
+}
+
+async fn open(
     engine: &Arc<Engine>,
     conn: ConnId,
     addr: &str,
     greeted: Option<Box<Greeted>>,
-) -> Failure {
-    if let Some(greeted) = greeted {
-        return serve_greeted(engine, conn, addr, *greeted).await;
-    }
-    engine.keyring.refresh().await;
-    let literal = || addr.parse().expect("it is no name");
-    let greeted = match engine.threads.name_of(addr) {
-        Some(name) => dial::dial(engine, conn, &name).await,
-        // There are no keys to choose from, so the core can make the handshake.
-        None if engine.keyring.is_empty() => {
-            return match dial::open(engine, conn, &engine.keyring.newest(), literal()).await {
-                Ok(stream) => serve_stream(engine, conn, addr, stream, None).await,
-                Err(error) => dial::explain(&error),
-            };
+) -> Result<Opened, Failure> {
+    let Greeted { stream, greeting, at, keys } = if let Some(greeted) = greeted {
+        *greeted
+    } else {
+        engine.keyring.refresh().await;
+        let literal = || addr.parse().expect("it is no name");
+        match engine.threads.name_of(addr) {
+            Some(name) => dial::dial(engine, conn, &name).await?,
+            // There are no keys to choose from, so the core can make the handshake.
+            None if engine.keyring.is_empty() => {
+                let stream = dial::open(engine, conn, &engine.keyring.newest(), literal()).await;
+                let stream = stream.map_err(|error| dial::explain(&error))?;
+                return Ok(Opened { stream, greeting: None, keys: None });
+            }
+            None => dial::reach(engine, conn, literal()).await?,
         }
-        None => dial::reach(engine, conn, literal()).await,
     };
-    match greeted {
-        Ok(greeted) => serve_greeted(engine, conn, addr, greeted).await,
-        Err(why) => why,
-    }
+    Ok(Opened { stream, greeting: Some(greeting), keys: Some((keys, at)) })
 }
 
-async fn serve_greeted(
+/// Has a connection replaced when its keys are outdated. Never ends.
+async fn follow_keys<T>(
     engine: &Arc<Engine>,
     conn: ConnId,
     addr: &str,
-    greeted: Greeted,
-) -> Failure {
-    let Greeted { stream, greeting, at, keys } = greeted;
-    let replace = async {
+    keys: Option<(Arc<Keys>, SocketAddr)>,
+) -> T {
+    if let Some((keys, at)) = keys {
         let successor = Box::pin(successor(engine, conn, at, &keys)).await;
         engine.enter(|inner, now| {
             if let Some(new) = inner.core.replace_conn(now, conn) {
                 start(engine, inner, new, addr.to_owned(), successor);
             }
         });
-        std::future::pending().await
-    };
-    tokio::select! {
-        biased;
-        why = serve_stream(engine, conn, addr, stream, Some(greeting)) => why,
-        never = replace => never,
     }
+    std::future::pending().await
 }
 
 /// Waits until the files have other keys, and the node accepts them. Returns the new stream; `None`
@@ -168,30 +203,20 @@ async fn successor(engine: &Engine, conn: ConnId, at: SocketAddr, old: &Keys) ->
     }
 }
 
-async fn serve_stream(
+/// Returns why the connection has ended.
+async fn serve(
     engine: &Arc<Engine>,
     conn: ConnId,
     addr: &str,
     stream: Stream,
     greeting: Option<Greeting>,
 ) -> Failure {
-    let socket = stream.descriptor();
-    let exchanging = async {
-        match stream {
-            Stream::Plain(stream) => {
-                exchange(engine, conn, addr, stream.into_split(), greeting).await
-            }
-            #[cfg(feature = "tls-no-provider")]
-            Stream::Tls(stream) => {
-                let halves = tokio::io::split(stream);
-                exchange(engine, conn, addr, halves, greeting).await
-            }
+    let ended = match stream {
+        Stream::Plain(stream) => exchange(engine, conn, addr, stream.into_split(), greeting).await,
+        #[cfg(feature = "tls-no-provider")]
+        Stream::Tls(stream) => {
+            exchange(engine, conn, addr, tokio::io::split(stream), greeting).await
         }
-    };
-    let ended = tokio::select! {
-        biased;
-        ended = exchanging => ended,
-        never = inspect(engine, conn, socket) => never,
     };
     match ended {
         Ok(()) => Failure::unreachable("the node closed the connection"),
@@ -200,10 +225,7 @@ async fn serve_stream(
 }
 
 /// Answers each `Output::Inspect` of a connection. Never ends.
-async fn inspect<T>(engine: &Arc<Engine>, conn: ConnId, socket: RawFd) -> T {
-    let requests = engine.lock().links.get(&conn).map(|link| Arc::clone(&link.inspection));
-    // Without a link, the connection is about to be closed.
-    let requests = requests.unwrap_or_default();
+async fn inspect<T>(engine: &Arc<Engine>, requests: &Notify, socket: RawFd) -> T {
     loop {
         requests.notified().await;
         if is_retransmitting(socket).unwrap_or(true) {
@@ -228,9 +250,10 @@ async fn exchange(
     });
     shielded(|| tracing::info!(addr, "connected"));
     tokio::select! {
-        ended = read(engine, conn, reader) => ended,
+        // The writer yields after each write, whereas a steady stream of replies uses up the task's budget.
+        biased;
         ended = write::run(engine, conn, writer) => ended,
-        never = dial::prefetch(engine) => never,
+        ended = read(engine, conn, reader) => ended,
     }
 }
 
