@@ -323,9 +323,7 @@ fn after_the_loss_of_the_leader_a_client_renews_and_does_nothing_else() {
     let ping = rig.find(|request| matches!(request, Request::Ping)).expect("sent");
     rig.answer(&ping, &Reply::Pong);
     let (_, op, held) = rig.holding();
-    let tried = rig.connects.len();
     let renew = next_renewal(&mut rig);
-    assert_eq!(rig.connects.len(), tried + 1, "in good times, renewals get their own connection");
     rig.renewed(&renew, 1);
 
     rig.nodes.insert("n1:1".to_owned(), Node::Down);

@@ -73,6 +73,8 @@ fn a_node_gets_time_to_answer_one_probe_before_the_next() {
     rig.failed.extend(["n2:1", "n3:1"].map(str::to_owned));
     rig.advance(ms(140));
     let probes = rig.probes.iter().filter(|(_, addr)| *addr == follower);
+    // A renewal in a hurry opens further connections, and each begins with a probe.
+    let probes = probes.filter(|probe| !rig.connects.contains(probe));
     let times: Vec<_> = probes.map(|(time, _)| *time).collect();
     assert!(times.len() > 1, "a probe may be stuck at the old leader, so another one follows");
     assert!(times.windows(2).all(|pair| pair[1].since(pair[0]) >= ms(25)), "{times:?}");

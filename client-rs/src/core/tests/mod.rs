@@ -15,6 +15,7 @@ mod hedged;
 mod herds;
 mod layers;
 mod leases;
+mod light;
 mod lines;
 mod members;
 mod outages;

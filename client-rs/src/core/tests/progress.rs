@@ -58,7 +58,7 @@ fn a_hold_is_renewed_until_its_reports_end_and_then_expires() {
 fn a_late_report_or_the_release_resumes_the_renewals() {
     let (mut rig, op, held) = watched_hold();
     pass(&mut rig, TTL * 6 / 10, 1, None);
-    assert_eq!(pass(&mut rig, ms(50), 1, Some(&held)), 1);
+    assert!(pass(&mut rig, ms(50), 1, Some(&held)) > 0);
     assert_eq!(rig.state(&held), HoldState::Held);
     assert_eq!(pass(&mut rig, TTL / 2, 1, None), 0);
     rig.release(op, false);

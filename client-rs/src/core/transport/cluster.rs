@@ -45,13 +45,25 @@ impl<T> Transport<T> {
     }
 
     /// Connects to every endpoint. The exchange of this ping fails if they belong to several clusters.
+    ///
+    /// If the cluster is named, the one endpoint that has the ping is enough. The others are asked only if that is late.
     pub(crate) fn ask_all_endpoints(&mut self, ping: ExchangeId) {
         if !self.exchanges.contains(ping) {
             return;
         }
         self.connecting = Some(Connecting { ping, answered: false });
+        if self.expected.is_some() {
+            self.timers.set(Timer::Connecting, self.now.after(self.detector.rtt.hedge_delay()));
+        } else {
+            self.connect_to_all();
+        }
+    }
+
+    fn connect_to_all(&mut self) {
         for target in self.nodes.targets() {
-            self.connect_to(target, Lane::Bulk);
+            if self.detector.connects_from(target) <= self.now {
+                self.connect_to(target, Lane::Bulk);
+            }
         }
     }
 
@@ -81,12 +93,20 @@ impl<T> Transport<T> {
     /// Answers `connect` if no endpoint is pending.
     pub(super) fn finish_connecting(&mut self) {
         if self.connecting.is_some() && self.conns.all().all(|conn| conn.is_ready) {
-            self.connecting_due();
+            self.stop_awaiting_others();
         }
     }
 
-    /// The time for the other endpoints is over.
+    /// The time for the first endpoint is over, or that for the others.
     pub(super) fn connecting_due(&mut self) {
+        if matches!(self.connecting, Some(Connecting { answered: false, .. })) {
+            self.connect_to_all();
+        } else {
+            self.stop_awaiting_others();
+        }
+    }
+
+    fn stop_awaiting_others(&mut self) {
         let Some(Connecting { ping, .. }) =
             self.connecting.take_if(|connecting| connecting.answered)
         else {

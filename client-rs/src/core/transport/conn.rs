@@ -16,8 +16,13 @@ use crate::core::limit::Limit;
 const IDS_FOR_OTHERS: usize = 256;
 const IDS_FOR_PINGS: usize = 16;
 
-/// Renewals, cancels and releases have their own connection, so that bulk traffic cannot delay
-/// them.
+/// A request borrows the other lane's connection only while that has fewer open requests than this. A node serves
+/// a connection in order, so releases would wait for all the acquires on it. With a lower limit, many small clients
+/// would all connect at once after a failover, and their handshakes would slow the new leader.
+const BORROWED_MAX: usize = 64;
+
+/// Renewals, cancels and releases get their own connection as soon as bulk traffic could delay them. Until then the
+/// first two lanes share one, which saves a handshake, and lets each request carry TCP's acknowledgement of the last reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     /// Acquires, opens and reads.
@@ -26,6 +31,17 @@ pub(super) enum Lane {
     Control,
     /// Watches, whose events must not delay anything else.
     Stream,
+}
+
+impl Lane {
+    /// Returns the lane whose connection can stand in for this one's.
+    pub(super) const fn partner(self) -> Option<Self> {
+        match self {
+            Self::Bulk => Some(Self::Control),
+            Self::Control => Some(Self::Bulk),
+            Self::Stream => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +97,7 @@ impl InFlight {
 
 /// A connection and its open requests.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Conn {
     pub(super) id: ConnId,
     pub(super) target: Target,
@@ -106,6 +123,10 @@ pub(super) struct Conn {
     pub(super) is_ready: bool,
     /// The driver was asked to write and has not fetched the output yet.
     pub(super) writing: bool,
+    /// Whether the partner lane has used it, since that was last told to open its own.
+    is_borrowed: bool,
+    /// Whether it has had a backlog, or a read, whose answer may be large.
+    has_had_bulk: bool,
 }
 
 impl Conn {
@@ -127,6 +148,8 @@ impl Conn {
             stream: StreamState::Dialing,
             is_ready: false,
             writing: false,
+            is_borrowed: false,
+            has_had_bulk: false,
         }
     }
 
@@ -139,6 +162,23 @@ impl Conn {
             _ => IDS_FOR_PINGS,
         };
         self.in_flight.len() < Limit::RequestsPerConn.of(IN_FLIGHT_MAX - reserved)
+    }
+
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        self.in_flight.len() >= BORROWED_MAX
+    }
+
+    /// Notes a request that was just sent. Returns the lane that now needs a connection of its own.
+    #[inline]
+    pub(super) fn note_request(&mut self, lane: Lane, is_read: bool) -> Option<Lane> {
+        self.is_borrowed |= lane != self.lane;
+        self.has_had_bulk |= is_read || self.has_backlog();
+        if !(self.is_borrowed && self.has_had_bulk) {
+            return None;
+        }
+        self.is_borrowed = false;
+        self.lane.partner()
     }
 
     /// Whether any open request fits.

@@ -160,13 +160,10 @@ impl<T> Transport<T> {
         let may_wait = lane == Lane::Stream || exchange.class != Class::Keepalive && !has_waited;
         let ready = if may_wait { None } else { route.best_ready() };
         match (route.choose(lot), ready) {
-            (Choice::Use(conn), _) => {
-                return Some(self.note_detour(conn, self.conns[conn].target, lane, service));
-            }
             (Choice::Connect(target), Some(conn)) => {
                 return Some(self.note_detour(conn, target, lane, service));
             }
-            (Choice::Park(_), Some(conn)) => return Some(conn),
+            (Choice::Use(conn), _) | (Choice::Park(_), Some(conn)) => return Some(conn),
             (Choice::Park(conn), None) => self.park(id, conn),
             (Choice::Connect(target), None) => {
                 let conn = self.connect_to(target, lane);
@@ -262,10 +259,17 @@ impl<T> Transport<T> {
         let is_usual = exchange.class.is_hedged()
             && exchange.attempt_timeout == Duration::MAX
             && exchange.deadline == BootTime::NEVER;
+        let lane = exchange.class.lane();
+        // A request to any node, such as a ping, has a short answer.
+        let is_read =
+            matches!(exchange.class, Class::Call | Class::Idempotent) && exchange.shard.is_some();
         if is_usual && exchange.attempts == 1 {
             self.time_first_attempt(id, due);
         } else {
             self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
+        }
+        if let Some(missing) = self.conns[conn].note_request(lane, is_read) {
+            self.note_detour(conn, self.conns[conn].target, missing, Service::Node);
         }
     }
 

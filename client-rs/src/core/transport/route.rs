@@ -10,11 +10,6 @@ use super::detector::{Detector, Service, Standing};
 use super::nodes::{Nodes, Target};
 use crate::clock::BootTime;
 
-/// A request borrows the other lane's connection only while that has fewer open requests than this. A node serves
-/// a connection in order, so releases would wait for all the acquires on it. With a lower limit, many small clients
-/// would all connect at once after a failover, and their handshakes would slow the new leader.
-const BORROWED_MAX: usize = 64;
-
 /// Where a request may go now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
@@ -55,16 +50,20 @@ pub(super) struct Route<'a> {
 }
 
 impl Route<'_> {
-    /// Returns the usual result of `choose`: the lane's own connection to a leader that nothing speaks against.
+    /// Returns the usual result of `choose`: a connection to a leader that nothing speaks against.
     #[inline]
     pub(super) fn to_leader(&self) -> Option<&Conn> {
         let Service::Shard(shard) = self.service else { return None };
         let leader = self.nodes.leader(shard)?;
-        let conn = self.conns.all().find(|conn| {
-            conn.lane == self.lane
-                && conn.role == Role::Primary
-                && self.nodes.node(conn.target) == Some(leader)
-        })?;
+        let of_lane = |lane: Lane| {
+            self.conns.all().find(|conn| {
+                conn.lane == lane
+                    && conn.role == Role::Primary
+                    && self.nodes.node(conn.target) == Some(leader)
+            })
+        };
+        let borrowed = || of_lane(self.lane.partner()?).filter(|conn| !conn.has_backlog());
+        let conn = of_lane(self.lane).or_else(borrowed)?;
         (conn.is_ready && self.standing(conn.target) == Standing::Healthy).then_some(conn)
     }
 
@@ -117,7 +116,7 @@ impl Route<'_> {
         let stand_in = if self.lane == Lane::Stream { None } else { self.conns.ready(target) };
         let own = self.conns.primary(target, self.lane);
         let can_have_own = own.is_some() || self.now >= self.detector.connects_from(target);
-        let is_short = |other: ConnId| self.conns[other].in_flight.len() < BORROWED_MAX;
+        let is_short = |other: ConnId| !self.conns[other].has_backlog();
         match (own, stand_in.filter(|other| is_short(*other) || !can_have_own)) {
             (Some(own), _) if own.is_ready => Some((Way::OwnLane, Choice::Use(own.id))),
             (_, Some(other)) => Some((Way::OtherLane, Choice::Use(other))),

@@ -1,0 +1,87 @@
+//! A client that does little needs few connections.
+
+use leasehold_protocol::ids::{LeaseId, Revision, Token};
+use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::request::{Freshness, GetRequest, Request};
+
+use super::super::{SessionId, Wait};
+use super::rig::*;
+
+/// Connects a client that knows its cluster's name, and returns how long that took.
+fn connect(rig: &mut Rig) -> std::time::Duration {
+    let began = rig.now;
+    rig.core.expect_cluster("ours");
+    rig.core.connect(rig.now).expect("room");
+    rig.turn();
+    for _ in 0..1_000 {
+        if let Some(ping) = rig.find(|request| matches!(request, Request::Ping)) {
+            rig.answer(&ping, &Reply::Pong);
+            return rig.now.since(began);
+        }
+        rig.advance(ms(1));
+    }
+    panic!("no node was asked");
+}
+
+/// A client that has taken and released a lock, and has renewed its lease for a while.
+fn settled(leader: u64) -> (Rig, SessionId) {
+    let mut rig = Rig::unconnected();
+    rig.leader = leader;
+    connect(&mut rig);
+    assert_eq!(rig.connects.len(), 1);
+    let (session, op, _) = rig.holding();
+    rig.release(op, false);
+    rig.answer_release(Outcome::Released { token: Token(5), revision: Revision(2) });
+    for _ in 0..3_000 {
+        rig.advance(ms(10));
+        rig.renew_all(1);
+    }
+    (rig, session)
+}
+
+fn conns_to(rig: &Rig, node: u64) -> usize {
+    rig.conns.values().filter(|addr| **addr == format!("n{node}:1")).count()
+}
+
+#[test]
+fn it_opens_one_connection_to_the_leader_and_one_to_spare() {
+    for leader in 1..=3 {
+        let (rig, _) = settled(leader);
+        assert_eq!((rig.connects.len(), rig.conns.len(), conns_to(&rig, leader)), (2, 2, 1));
+    }
+}
+
+#[test]
+fn a_backlog_opens_the_second_lane_before_a_renewal_needs_it() {
+    let (mut rig, session) = settled(1);
+    for key in 0..63 {
+        rig.acquire(session, &format!("k{key}"), Wait::Unlimited);
+    }
+    assert_eq!(conns_to(&rig, 1), 1);
+    rig.acquire(session, "last", Wait::Unlimited);
+    assert_eq!(conns_to(&rig, 1), 2);
+}
+
+#[test]
+fn so_does_a_read_because_its_answer_may_be_large() {
+    let (mut rig, _) = settled(1);
+    let (key, freshness) = (b"k".to_vec(), Freshness::Linearizable);
+    let get = GetRequest { key, freshness, holders_after: LeaseId(0), timeout_ms: 0 };
+    rig.call(Some(SHARD), Request::Get(get), ms(1_000));
+    rig.turn();
+    assert_eq!(conns_to(&rig, 1), 2);
+}
+
+#[test]
+fn dead_endpoints_delay_its_start_only_briefly() {
+    for (state, limit) in [(Node::Down, ms(20)), (Node::Black, ms(65))] {
+        for alive in 1..=3 {
+            let mut rig = Rig::unconnected();
+            rig.all_nodes(state);
+            rig.nodes.insert(format!("n{alive}:1"), Node::Up(alive));
+            let took = connect(&mut rig);
+            assert!(took <= limit, "{took:?}");
+        }
+    }
+}
