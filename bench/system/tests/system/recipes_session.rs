@@ -499,7 +499,8 @@ fn the_clients_of_a_dead_leader_all_come_back() {
             .filter(|at_ns| *at_ns > killed_ns)
             .collect();
         connects.sort_unstable();
-        let spread_ms = to_ms(connects[connects.len() - 1] - connects[0]);
+        // Each has a spare connection, so there may be none.
+        let spread_ms = connects.last().map_or(0.0, |last| to_ms(last - connects[0]));
         println!(
             "{clients} clients: {} connects within {spread_ms:.0} ms, {} in the busiest tenth of a second; \
              all renewed after {:.0} ms",
