@@ -82,7 +82,7 @@ impl Locker for LocksClient<Channel> {
 
     async fn release(&self, handle: String) -> Result<(), String> {
         let released =
-            Self::release(&mut self.clone(), ReleaseRequest { handle, lost: false }).await;
+            Self::release(&mut self.clone(), ReleaseRequest { handle, ..Default::default() }).await;
         released.map(drop).map_err(|status| status.message().to_owned())
     }
 

@@ -41,7 +41,12 @@ impl Tasks for Locks {
                     let (key, ttl) = (format!("{key}/{step}"), Some(MIN_HOLD.try_into()?));
                     let request = AcquireRequest { key, ttl, min_hold: true, ..acquire.clone() };
                     let handle = self.acquire(request).await?.into_inner().handle;
-                    self.release_later(ReleaseLaterRequest { handle, delay: ttl }).await?;
+                    self.release_later(ReleaseLaterRequest {
+                        handle,
+                        delay: ttl,
+                        ..Default::default()
+                    })
+                    .await?;
                 }
                 (_, Some(handle)) => {
                     let (handle, value) = (handle.clone(), vec![b'v'; job.size]);
@@ -55,12 +60,12 @@ impl Tasks for Locks {
                             break;
                         }
                     }
-                    self.release(ReleaseRequest { handle, lost: false }).await?;
+                    self.release(ReleaseRequest { handle, ..Default::default() }).await?;
                 }
             }
         }
         if let Some(handle) = held {
-            self.release(ReleaseRequest { handle, lost: false }).await?;
+            self.release(ReleaseRequest { handle, ..Default::default() }).await?;
         }
         Ok(if matches!(job.feature, Feature::Get | Feature::List) { items } else { job.steps })
     }
