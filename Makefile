@@ -258,7 +258,7 @@ bench-c:
 	$(MAKE) -C client-c build PROFILE=capi
 	mkdir -p target/release
 	$(call c-program,bench-c,bench/src/load/cycles.c)
-	$(call c-program,bench-holders,bench/src/network/takeover/holders.c)
+	$(call c-program,bench-holders,bench/src/load/holders.c)
 	$(call c-program,bench-gateway,-DTTL_MS=15000 -DLOCK_DELAY_MS=0 client-c/examples/gateway.c)
 
 interfaces: interface-programs ## Times every feature through every interface beside etcd, with ARGS; needs `make peers`, Python, Maven and Go.

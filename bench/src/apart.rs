@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// Keeps the calling thread on the last processor until it is dropped. Whatever the thread starts inherits that
 /// processor.
@@ -18,15 +18,15 @@ impl Apart {
         let mut cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
         let first = cpus.next().expect("this thread runs");
         let last = cpus.next_back().unwrap_or(first);
-        pin_thread(None, last)?;
+        pin_to(last)?;
         Ok(Self { allowed, first, last })
     }
 
     /// Runs `start` on the first processor, so that the nodes that it starts stay there.
     pub(crate) fn beside_nodes<T>(&self, start: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        pin_thread(None, self.first)?;
+        pin_to(self.first)?;
         let started = start();
-        pin_thread(None, self.last)?;
+        pin_to(self.last)?;
         started
     }
 }
@@ -37,27 +37,8 @@ impl Drop for Apart {
     }
 }
 
-/// Moves the nodes' processes to the first processor, and runs `measure` on the last one.
-pub(crate) fn apart_from<T>(
-    nodes: impl IntoIterator<Item = u32>,
-    measure: impl FnOnce() -> io::Result<T>,
-) -> io::Result<T> {
-    let apart = Apart::new()?;
-    nodes.into_iter().try_for_each(|pid| pin_process(pid, apart.first))?;
-    measure()
-}
-
-fn pin_thread(thread: Option<Pid>, cpu: usize) -> io::Result<()> {
+fn pin_to(cpu: usize) -> io::Result<()> {
     let mut only = CpuSet::new();
     only.set(cpu);
-    Ok(sched_setaffinity(thread, &only)?)
-}
-
-fn pin_process(pid: u32, cpu: usize) -> io::Result<()> {
-    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let thread = task?.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw);
-        // The thread may have ended, and the kernel's own cannot be moved.
-        let _ = pin_thread(Some(thread.expect("a task is named by its id")), cpu);
-    }
-    Ok(())
+    Ok(sched_setaffinity(None, &only)?)
 }

@@ -1,12 +1,14 @@
-//! Measures Leasehold from outside: load, costs per operation, failover, and other lock services
-//! for comparison.
+//! Measures Leasehold from outside, and other lock services beside it.
+//!
+//! A measurement is a *system* in a *setting*, which together make a `stage`; *crowds* of clients on it
+//! (`leasehold_workload`); and an `event`. `run` measures that once, `figures` says what it has shown, and `rounds`
+//! repeats it for all systems in turn. The commands are `presets` of these, and the `scorecard` combines them.
 
 mod apart;
-pub mod charts;
-pub mod compare;
+mod charts;
 pub mod costs;
-pub mod failover;
-pub mod growth;
+mod event;
+mod figures;
 #[cfg(feature = "peers")]
 pub mod interfaces;
 /// Times every feature through every interface, in a build with the feature `peers`.
@@ -16,17 +18,19 @@ pub mod interfaces {
     pub use options::Options;
 }
 pub mod load;
-pub mod neighbours;
-pub mod network;
 pub mod page;
+pub mod presets;
 pub mod probe;
+mod program;
+pub mod report;
+pub mod rounds;
+mod run;
 pub mod scorecard;
+mod sleeper;
+mod stage;
 pub mod stats;
 pub mod storage;
 mod svg;
 pub mod syscalls;
-pub mod takeover;
-pub mod timeline;
-pub mod train;
+pub mod systems;
 pub mod usage;
-pub mod watching;

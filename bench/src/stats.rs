@@ -20,6 +20,14 @@ impl Default for Latencies {
     }
 }
 
+impl FromIterator<u64> for Latencies {
+    fn from_iter<I: IntoIterator<Item = u64>>(nanos: I) -> Self {
+        let mut latencies = Self::default();
+        nanos.into_iter().for_each(|nanos| latencies.record(nanos));
+        latencies
+    }
+}
+
 impl Latencies {
     /// Records a latency, in nanoseconds.
     pub fn record(&mut self, nanos: u64) {
@@ -89,13 +97,6 @@ impl fmt::Display for Summary {
 /// Numbers of errors, by name.
 pub type Errors = BTreeMap<String, u64>;
 
-/// Returns the index of the item whose `figure` is the median.
-pub fn median_index<T>(items: &[T], figure: impl Fn(&T) -> f64) -> Option<usize> {
-    let mut order: Vec<usize> = (0..items.len()).collect();
-    order.sort_by(|a, b| figure(&items[*a]).total_cmp(&figure(&items[*b])));
-    order.get(order.len().checked_sub(1)? / 2).copied()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,12 +109,5 @@ mod tests {
         assert!((summary.p50_us - 500.0).abs() < 1.0, "{summary:?}");
         assert!((summary.p99_us - 990.0).abs() < 1.0, "{summary:?}");
         assert!((summary.max_us - 1000.0).abs() < 1.0, "{summary:?}");
-    }
-
-    #[test]
-    fn the_median_is_one_of_the_items() {
-        assert_eq!(median_index(&[3.0, 1.0, 2.0], |x| *x), Some(2));
-        assert_eq!(median_index(&[4.0, 1.0, 3.0, 2.0], |x| *x), Some(3));
-        assert_eq!(median_index(&[], |x: &f64| *x), None);
     }
 }

@@ -5,10 +5,14 @@
 use std::fs;
 use std::io;
 use std::iter::Sum;
+use std::net::SocketAddr;
 use std::ops::Sub;
 use std::path::Path;
 
+use leasehold_harness::clock::now_ns;
 use serde::{Deserialize, Serialize};
+
+use crate::syscalls::SystemCalls;
 
 /// The unit of processor times in `/proc`: 10 ms on all processors for which Leasehold is built.
 const TICK_NS: u64 = 10_000_000;
@@ -109,6 +113,66 @@ impl Sub for Used {
         let steal_ns = self.steal_ns.saturating_sub(earlier.steal_ns);
         Self { client: self.client - earlier.client, nodes: nodes.collect(), steal_ns }
     }
+}
+
+/// All counts of a run at one moment, or their differences between two moments.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) seconds: f64,
+    pub(crate) used: Used,
+    /// TCP segments of the whole host, including bare acknowledgements and retransmissions.
+    pub(crate) packets: f64,
+    /// The system calls of the nodes and of the clients; NaN if they are not counted.
+    pub(crate) calls: [f64; 2],
+}
+
+impl Totals {
+    pub(crate) fn of(
+        clients: &[u32],
+        nodes: &[u32],
+        calls: &[Option<SystemCalls>; 2],
+    ) -> io::Result<Self> {
+        let client = clients.iter().copied().map(Usage::of).sum::<io::Result<_>>()?;
+        let count = |calls: &Option<SystemCalls>| Some(calls.as_ref()?.total().ok()? as f64);
+        Ok(Self {
+            seconds: now_ns() as f64 / 1e9,
+            used: Used { client, ..Used::own(nodes)? },
+            packets: tcp_segments(&fs::read_to_string("/proc/thread-self/net/snmp")?)
+                .unwrap_or(f64::NAN),
+            calls: calls.each_ref().map(|calls| count(calls).unwrap_or(f64::NAN)),
+        })
+    }
+
+    /// Returns the processor time of all nodes, in microseconds.
+    pub(crate) fn nodes_us(&self) -> f64 {
+        self.used.nodes.iter().map(|node| node.cpu_ns() as f64 / 1e3).sum()
+    }
+}
+
+impl Sub for Totals {
+    type Output = Self;
+
+    fn sub(self, earlier: Self) -> Self {
+        let (seconds, packets) = (self.seconds - earlier.seconds, self.packets - earlier.packets);
+        let calls = [0, 1].map(|side| self.calls[side] - earlier.calls[side]);
+        Self { seconds, used: self.used - earlier.used, packets, calls }
+    }
+}
+
+/// On loopback, every segment that is sent is also received.
+fn tcp_segments(snmp: &str) -> Option<f64> {
+    let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp:"));
+    let (names, values) = lines.next().zip(lines.next())?;
+    names.split(' ').zip(values.split(' ')).find(|(name, _)| *name == "InSegs")?.1.parse().ok()
+}
+
+/// Returns how many connections the calling thread's host has to the ports of these addresses.
+pub(crate) fn connections_to(endpoints: &[SocketAddr]) -> io::Result<usize> {
+    const ESTABLISHED: &str = "01";
+    let ends: Vec<_> =
+        endpoints.iter().map(|to| format!(":{:04X} {ESTABLISHED} ", to.port())).collect();
+    let table = fs::read_to_string("/proc/thread-self/net/tcp")?;
+    Ok(table.lines().filter(|line| ends.iter().any(|end| line.contains(end))).count())
 }
 
 /// User and system time from `/proc/PID/stat`. The program's name comes before them, in

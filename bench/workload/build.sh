@@ -7,13 +7,13 @@ set -eu
 
 commit=${1:?usage: build.sh COMMIT DIR}
 dir=${2:?usage: build.sh COMMIT DIR}
-oldest=5e50e06b
+oldest=d7bb92dc
 if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
     echo "$0: there is no commit $commit; in a shallow clone, run: git fetch --unshallow" >&2
     exit 1
 fi
 if ! git merge-base --is-ancestor $oldest "$commit"; then
-    echo "$0: $commit is older than 0.8.0 ($oldest), so its library lacks what the workload uses" >&2
+    echo "$0: $commit is older than 0.11.0 ($oldest), so its library lacks what the workload uses" >&2
     exit 1
 fi
 
@@ -26,9 +26,8 @@ if [ ! -d "$source" ]; then
 fi
 rm -rf "$source/bench/workload"
 cp --archive bench/workload "$source/bench"
-grep -q '"bench/workload"' "$source/Cargo.toml" || sed -i 's|^members = \[|&"bench/workload", |' "$source/Cargo.toml"
 
-# Not --locked, because the lock file may lack the workload. Cargo keeps the versions of all other crates.
+# Not --locked, because the lock file may lack what the workload uses. Cargo keeps the versions of all other crates.
 (
     cd "$source"
     LEASEHOLD_COMMIT=$commit "${CARGO:-cargo}" build --release --target-dir target --workspace --bin leaseholdd --bin workload

@@ -15,10 +15,9 @@ use serde::Serialize;
 
 pub use super::callgrind::Unit;
 use super::{PUBLISHED_AFTER, callgrind};
-use crate::compare::Case;
-use crate::load::tasks::{Keys, Threads};
 use crate::load::{Client, Mode, Plan, Target, c, library};
 use crate::page::{Table, number};
+use crate::report::Report;
 
 /// Length of a run, in milliseconds.
 const RUN_MS: u64 = 3_000;
@@ -43,21 +42,19 @@ impl Load {
 
     const fn name(self) -> &'static str {
         match self {
+            Self::Alone => "1 in flight",
             Self::Tls => "1 in flight, TLS",
-            _ => self.case().name(),
-        }
-    }
-
-    const fn case(self) -> Case {
-        match self {
-            Self::Alone | Self::Tls => Case::Alone,
-            Self::Pipelined => Case::FewConnections,
-            Self::Connections => Case::ManyConnections,
+            Self::Pipelined => "256 on 8 connections",
+            Self::Connections => "256 on 256 connections",
         }
     }
 
     const fn plan(self) -> Plan {
-        Plan { warm_up_ms: 0, ..self.case().plan(RUN_MS) }
+        match self {
+            Self::Alone | Self::Tls => Plan::closed(1, 1, RUN_MS),
+            Self::Pipelined => Plan::closed(8, 32, RUN_MS),
+            Self::Connections => Plan::closed(256, 1, RUN_MS),
+        }
     }
 
     /// Valgrind cannot follow `io_uring`. The timings are as much longer as the nodes are slower, so that
@@ -76,7 +73,7 @@ impl Load {
     /// Sends a plan to the nodes. A bare connection cannot encrypt.
     fn send(self, target: &Target, plan: Plan) -> io::Result<()> {
         let client = if self == Self::Tls { Client::OneThread } else { Client::Bare };
-        match target.run(client, plan, Keys::Distinct)?.errors.first_key_value() {
+        match target.run(client, plan)?.errors.first_key_value() {
             Some((name, count)) => {
                 Err(io::Error::other(format!("{count} operations failed: {name}")))
             }
@@ -120,8 +117,30 @@ pub struct Instructions {
     usual_batch: f64,
 }
 
-/// Counts a load, and leaves the profiles in `dir`.
-pub fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
+/// Counts all loads, and leaves the profiles in `dir`. Only instructions have a record, because misses vary with
+/// the addresses that the allocator happens to choose.
+pub fn check(unit: Unit, dir: &Path, report: &mut Report) -> io::Result<()> {
+    const ATTEMPTS: usize = 3;
+    let regressions = |result: &Instructions| match unit {
+        Unit::Instructions => result.regressions(),
+        Unit::Misses => Vec::new(),
+    };
+    let mut results = Vec::new();
+    for load in Load::ALL {
+        let mut result = count(load, unit, dir)?;
+        for _ in 1..ATTEMPTS {
+            if !regressions(&result).is_empty() {
+                result.keep_lower(&count(load, unit, dir)?);
+            }
+        }
+        regressions(&result).iter().for_each(|text| report.goal(false, text));
+        results.push(result);
+    }
+    report.show(&table(&results, unit));
+    report.keep(&results)
+}
+
+fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
     callgrind::require()?;
     leasehold_harness::process::raise_open_files()?;
     std::fs::create_dir_all(dir)?;
@@ -139,7 +158,7 @@ pub fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
         Ok((command, |output| output.trim().parse().unwrap_or(0)))
     })?;
     let c = count_client(load, unit, &load.profile(dir, "c"), |plan| {
-        let command = c::command(&address, plan, Keys::Distinct, "events")?;
+        let command = c::command(&address, plan, "events")?;
         // After the time of its start, it prints a line for each operation.
         Ok((command, |output| output.lines().skip(1).count() as u64))
     })?;
@@ -151,12 +170,12 @@ pub fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
 pub fn send(address: &str, plan: &str) -> io::Result<()> {
     let config = leasehold::Config::new(address).map_err(io::Error::other)?;
     let plan = serde_json::from_str(plan)?;
-    println!("{}", library::run(&config, &[], plan, Keys::Distinct, Threads::One)?.operations);
+    println!("{}", library::run(&config, &[], plan, true)?.operations);
     Ok(())
 }
 
 /// Returns a table with a column for each load.
-pub fn table(results: &[Instructions], unit: Unit) -> Table {
+fn table(results: &[Instructions], unit: Unit) -> Table {
     let headings = results.iter().map(|result| result.load.name());
     let title = format!("{} per operation", unit.name());
     let mut table = Table::new([title.as_str()].into_iter().chain(headings));

@@ -4,7 +4,6 @@
 //! The tests named `costs`, in `simulated` and in the client's core, check exact counts on virtual time.
 
 use super::{Cost, Costs, Idle};
-use crate::growth::renewals::Renewal;
 use crate::page::{Table, number};
 
 /// The highest allowed figures.
@@ -19,7 +18,7 @@ pub struct Limit {
 }
 
 /// A figure is a fault if it exceeds the usual one by this factor.
-const TOLERANCE: f64 = 3.0;
+pub(crate) const TOLERANCE: f64 = 3.0;
 
 const fn usually(cost: Cost, at_1: f64, at_256: f64) -> Limit {
     Limit { cost, at_1: at_1 * TOLERANCE, at_256: at_256 * TOLERANCE }
@@ -52,30 +51,15 @@ pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
         ("percent of a core", idle.core_percent, IDLE.core_percent),
         ("context switches per second", idle.switches, IDLE.switches),
     ];
-    check_line("An idle node", &figures)
-}
-
-/// Returns a line about a renewal, and what is above its limit.
-pub fn check_renewal(renewal: &Renewal) -> (String, Vec<String>) {
-    let figures = [
-        ("packets", renewal.packets, 4.0 * TOLERANCE),
-        ("system calls in the nodes", renewal.node_calls, 3.0 * TOLERANCE),
-        ("in the client", renewal.client_calls, 6.0 * TOLERANCE),
-    ];
-    check_line("A renewal", &figures)
-}
-
-/// Each figure comes after its name, and before its limit. NaN stands for one that cannot be counted.
-fn check_line(subject: &str, figures: &[(&str, f64, f64)]) -> (String, Vec<String>) {
     let (mut texts, mut exceeded) = (Vec::new(), Vec::new());
-    for (name, figure, limit) in figures.iter().filter(|(_, figure, _)| !figure.is_nan()) {
+    for (name, figure, limit) in figures {
         let text = format!("{figure:.1} {name} (limit {limit:.1})");
         if figure > limit {
-            exceeded.push(format!("{}: {text}", subject.to_lowercase()));
+            exceeded.push(format!("an idle node: {text}"));
         }
         texts.push(text);
     }
-    (format!("{subject}: {}.\n", texts.join(", ")), exceeded)
+    (format!("An idle node: {}.\n", texts.join(", ")), exceeded)
 }
 
 /// Returns the table, and what is above its limit.

@@ -16,11 +16,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::compare::System;
-use crate::growth::renewals::{self, Renewal};
-use crate::load::tasks::Keys;
 use crate::load::{Client, Mode, Outcome, Plan, Target};
 use crate::probe::Probe;
+use crate::report::Report;
 use crate::syscalls::SystemCalls;
 use crate::usage::Usage;
 use leasehold_harness::cluster::{Cluster, Spec};
@@ -115,17 +113,20 @@ pub struct Idle {
     pub switches: f64,
 }
 
-/// Measures a renewal among 300 holders with a TTL of 1 s, on a cluster of its own.
-pub fn renewal() -> io::Result<Renewal> {
-    leasehold_harness::process::raise_open_files()?;
-    let running = System::Library.start(Spec::with_default_timings(), None, None)?;
-    renewals::measure(
-        System::Library,
-        &*running,
-        300,
-        Duration::from_secs(1),
-        Duration::from_secs(3),
-    )
+/// Measures all costs, and checks them against their limits.
+pub(crate) fn check(report: &mut Report) -> io::Result<()> {
+    let meter = Meter::start()?;
+    if let Some(reason) = meter.uncounted() {
+        println!("skipped: system calls are not counted: {reason}");
+    }
+    let idle = meter.idle()?;
+    let (one, many) = (meter.measure(1)?, meter.measure(256)?);
+    let (table, exceeded) = limits::check(&one, &many);
+    let (line, idle_exceeded) = limits::check_idle(&idle);
+    report.show(&table);
+    report.show(&line);
+    exceeded.iter().chain(&idle_exceeded).for_each(|text| report.goal(false, text));
+    report.keep(&(one, many, idle))
 }
 
 /// A running cluster, the limit probe, and the counters of system calls.
@@ -209,15 +210,7 @@ impl Meter {
     /// Measures with `in_flight` cycles in progress, on up to 8 connections.
     pub fn measure(&self, in_flight: usize) -> io::Result<Costs> {
         let connections = in_flight.min(8);
-        let plan = Plan {
-            mode: Mode::Closed { in_flight: in_flight / connections },
-            connections,
-            keys: 1_024,
-            ttl_ms: 60_000,
-            value_len: 0,
-            warm_up_ms: 0,
-            run_ms: ROUND_MS,
-        };
+        let plan = Plan::closed(connections, in_flight / connections, ROUND_MS);
         // Warms up both.
         self.probe.run(plan)?;
         self.load(Client::Library, plan)?;
@@ -263,7 +256,7 @@ impl Meter {
     /// Runs a plan, and returns what it used.
     fn load(&self, client: Client, plan: Plan) -> io::Result<(Outcome, Totals)> {
         let before = self.totals(0)?;
-        let outcome = self.target.run(client, plan, Keys::Distinct)?;
+        let outcome = self.target.run(client, plan)?;
         if let Some((name, count)) = outcome.errors.first_key_value() {
             return Err(io::Error::other(format!("{count} operations failed: {name}")));
         }

@@ -1,18 +1,15 @@
 //! The ways to have a job done: by tasks of this process, by a program in another language, or by commands.
 
-use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::process::{ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use leasehold_harness::clock::now_ns;
-use leasehold_harness::process::Process;
+pub(super) use leasehold_workload::Fault;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::job::{Feature, Job};
-
-/// Any error of a client.
-pub(super) type Fault = Box<dyn std::error::Error + Send + Sync>;
+pub(super) use crate::program::Program;
 
 /// A client of one system, through one interface.
 pub(super) trait Driver {
@@ -57,28 +54,6 @@ impl<T: Tasks> Driver for OnRuntime<T> {
 
 /// A program from `bench/interfaces`. It answers the line `FEATURE TASKS STEPS SIZE KEY` with
 /// `NANOSECONDS ITEMS`, or with an empty line if it lacks the feature.
-pub(super) struct Program {
-    process: Process,
-    output: BufReader<ChildStdout>,
-}
-
-impl Program {
-    pub(super) fn start(mut command: Command) -> io::Result<Self> {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process::spawn(command)?;
-        let output = BufReader::new(process.child().stdout.take().expect("it is piped"));
-        Ok(Self { process, output })
-    }
-
-    pub(super) fn write(&mut self, lines: &str) -> io::Result<()> {
-        self.process.child().stdin.as_mut().expect("it is piped").write_all(lines.as_bytes())
-    }
-
-    pub(super) fn read(&mut self) -> Result<String, Fault> {
-        Ok((&mut self.output).lines().next().ok_or("the program has ended")??)
-    }
-}
-
 impl Driver for Program {
     fn run(&mut self, job: &Job) -> Result<Option<(Duration, usize)>, Fault> {
         let Job { feature, tasks, steps, size, key } = job;

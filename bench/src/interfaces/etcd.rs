@@ -1,12 +1,12 @@
 //! The jobs through etcd's Rust client, each in its fastest way.
 
-use etcd_client::{Client, EventType, GetOptions, PutOptions, Txn, TxnOp};
+use etcd_client::{EventType, GetOptions, PutOptions, Txn, TxnOp};
+use leasehold_workload::Locker as _;
 
 use super::driver::{Fault, Tasks};
 use super::job::{Feature, Job};
 use super::library::{MIN_HOLD, TTL};
-use crate::compare::peers::etcd::Owner;
-use crate::load::tasks::Locker as _;
+use crate::systems::etcd::Owner;
 
 /// The most operations that etcd takes in one transaction.
 const TRANSACTION_LEN: usize = 128;
@@ -25,11 +25,6 @@ fn with_lease(owner: &Owner) -> PutOptions {
     PutOptions::new().with_lease(owner.lease)
 }
 
-async fn with_own_lease(client: &Client, ttl_s: u64, lock_service: bool) -> Result<Owner, Fault> {
-    let lease = client.lease_client().grant(ttl_s as i64, None).await?.id();
-    Ok(Owner { client: client.clone(), lease, lock_service })
-}
-
 impl Tasks for Owner {
     const LACKS: &[Feature] = &[Feature::Group];
 
@@ -39,8 +34,11 @@ impl Tasks for Owner {
         let mut watch = None;
         match job.feature {
             // Its queue has one place for each lease.
-            Feature::Queue => self = with_own_lease(&self.client, 4 * TTL.as_secs(), true).await?,
-            Feature::Value => drop(self.acquire(key).await?),
+            Feature::Queue => {
+                self = self.with_lease(4 * TTL).await?;
+                self.has_queue = true;
+            }
+            Feature::Value => drop(self.acquire(key, &[]).await?),
             Feature::Watch => {
                 drop(watch.insert(self.client.watch(key, None).await?).message().await?)
             }
@@ -58,16 +56,16 @@ impl Tasks for Owner {
                 }
                 // The key stays until its lease runs out.
                 Feature::MinHold => {
-                    let owner = with_own_lease(&self.client, MIN_HOLD.as_secs(), false).await?;
-                    owner.acquire(&format!("{key}/{step}")).await?;
+                    let owner = self.with_lease(MIN_HOLD).await?;
+                    owner.acquire(&format!("{key}/{step}"), &[]).await?;
                 }
                 Feature::Session => {
-                    let owner = with_own_lease(&self.client, TTL.as_secs(), false).await?;
-                    owner.acquire(key).await?;
+                    let owner = self.with_lease(TTL).await?;
+                    owner.acquire(key, &[]).await?;
                     self.client.lease_revoke(owner.lease).await?;
                 }
                 _ => {
-                    let hold = self.acquire(key).await?;
+                    let hold = self.acquire(key, &[]).await?;
                     while let Some(watch) = &mut watch {
                         let news = watch.message().await?.ok_or("the watch has ended")?;
                         if news.events().iter().any(|it| it.event_type() == EventType::Put) {

@@ -10,7 +10,7 @@ mod library;
 mod options;
 mod pipe;
 mod stage;
-pub mod tables;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,14 +22,25 @@ use self::job::Job;
 pub use self::options::Options;
 use self::stage::{INTERFACES, Stage};
 use self::tables::Cell;
+use crate::report::Report;
+use crate::systems::System;
 
-/// Returns the cells, in the order of the jobs. Progress goes to standard error.
-pub fn run(options: &Options) -> io::Result<Vec<Cell>> {
+/// Measures and reports the cells. Progress goes to standard error.
+pub fn run(options: &Options, rounds: u16, report: &mut Report) -> io::Result<()> {
+    System::Etcd.version().map_err(io::Error::other)?;
     process::raise_open_files()?;
-    measure(options).map_err(io::Error::other)
+    let cells = measure(options, rounds).map_err(io::Error::other)?;
+    report.show(&if options.short { tables::short(&cells) } else { tables::long(&cells) });
+    report.show(&System::versions([System::Library, System::Etcd].into_iter()));
+    for cell in cells.iter().filter(|cell| !cell.is_exempt()) {
+        let is_as_fast = cell.lead().is_none_or(|lead| lead >= 1.0);
+        report.goal(is_as_fast, &format!("{} is as fast as etcd", cell.name()));
+    }
+    report.keep(&cells)
 }
 
-fn measure(options: &Options) -> Result<Vec<Cell>, Fault> {
+/// Returns the cells, in the order of the jobs.
+fn measure(options: &Options, rounds: u16) -> Result<Vec<Cell>, Fault> {
     let mut jobs = Job::all(options.seed, options.scale.into());
     jobs.retain(|job| job.to_string().contains(&options.jobs));
     let is_chosen = |(name, _): &(&str, &str)| *name == "rust" || name.contains(&options.through);
@@ -48,7 +59,7 @@ fn measure(options: &Options) -> Result<Vec<Cell>, Fault> {
     for job in jobs {
         eprintln!("{job}");
         let mut times: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
-        for round in 0..=options.rounds {
+        for round in 0..=rounds {
             for (name, driver) in &mut drivers {
                 let step_us =
                     time_step(driver.as_mut(), &job.for_run(runs.next().unwrap_or_default()));

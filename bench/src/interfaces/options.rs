@@ -6,6 +6,7 @@ use clap::value_parser;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
 pub struct Options {
     /// Chooses the sizes.
     #[arg(long, default_value_t = 1)]
@@ -13,9 +14,6 @@ pub struct Options {
     /// Multiplies the large sizes, to show how time grows with the work.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..))]
     pub scale: u8,
-    /// Number of rounds.
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
-    pub rounds: u8,
     /// Only the jobs whose names contain this.
     #[arg(long, default_value = "")]
     pub jobs: String,

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use leasehold::Guard;
-use leasehold_grpc::locks_client::LocksClient;
-use leasehold_harness::cluster::{Cluster, Spec};
-use leasehold_harness::gateway::Gateway;
+use leasehold_harness::keys::Keys;
+use leasehold_workload::Locker;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -15,8 +14,11 @@ use super::driver::{Commands, Driver, Fault, OnRuntime, Program};
 use super::job::{Feature, HELD, Job};
 use super::library::{Library, TTL};
 use super::pipe::Pipe;
-use crate::compare::peers::etcd::{Etcd, Owner};
-use crate::compare::{grpc, peers};
+use crate::stage::{Setting, Site};
+use crate::systems::etcd::Owner;
+use crate::systems::grpc::{Caller, Grpc};
+use crate::systems::peer::{self, Access, Peer};
+use crate::systems::{Nodes, System};
 
 /// Each interface, and the client of etcd that it is compared with. Those that are not made here are the
 /// programs that `bench/interfaces/build.sh` writes.
@@ -38,31 +40,32 @@ pub(super) const INTERFACES: [(&str, &str); 11] = [
 pub(super) struct Stage {
     _held: Vec<Guard>,
     runtime: Runtime,
-    gateway: Gateway,
-    cluster: Cluster,
-    etcd: Etcd,
+    ours: Grpc,
+    etcd: Peer,
+    keys: Keys,
+    _sites: [Site; 2],
 }
 
 impl Stage {
     /// Starts the systems, and takes the keys that the jobs read.
     pub(super) fn start(jobs: &[Job]) -> Result<Self, Fault> {
-        let cluster = Cluster::start(Spec::with_default_timings().secure()?)?;
-        let gateway = grpc::gateway(&cluster)?;
-        let etcd = Etcd::start(false, None, cluster.keys())?;
+        let setting = Setting { nodes: 3, ..Setting::default() };
+        let site = Site::new(&Setting { tls: Some(&[]), ..setting })?;
+        let etcd_site = Site { keys: site.keys.clone(), ..Site::new(&setting)? };
+        let (ours, etcd) = (Grpc::start(&site)?, Peer::start(System::Etcd, &etcd_site)?);
+        let (certificates, runtime) = (site.keys.clone().expect("it is secured"), Runtime::new()?);
         let lists = jobs.iter().filter(|job| job.feature == Feature::List);
         let listed =
             lists.flat_map(|job| (0..job.size).map(|number| format!("{}{number}", job.key)));
         let keys: Vec<String> = listed.chain([HELD.to_owned()]).collect();
-        let (runtime, address) = (Runtime::new()?, etcd.address()?);
         let held = runtime.block_on(async {
-            super::etcd::fill(&Owner::new(etcd.connect(address).await?, false).await?, &keys)
-                .await?;
-            let pool = cluster.client().await.pool(8 * TTL)?;
+            super::etcd::fill(&connect(&etcd, &certificates).await?, &keys).await?;
+            let pool = ours.nodes.cluster.client().await.pool(8 * TTL)?;
             let locks: JoinSet<_> =
                 keys.iter().map(|key| pool.lock(key.as_str()).into_future()).collect();
             Ok::<_, Fault>(locks.join_all().await.into_iter().collect::<Result<_, _>>()?)
         })?;
-        Ok(Self { _held: held, runtime, gateway, cluster, etcd })
+        Ok(Self { _held: held, runtime, ours, etcd, keys: certificates, _sites: [site, etcd_site] })
     }
 
     /// Connects a client. Returns `None` if its program is missing.
@@ -71,29 +74,27 @@ impl Stage {
         name: &str,
         programs: &Path,
     ) -> Result<Option<Box<dyn Driver + '_>>, Fault> {
-        let (runtime, etcd) = (self.runtime.handle().clone(), self.etcd.address()?);
+        let (runtime, etcd) = (self.runtime.handle().clone(), self.etcd.endpoints()?[0]);
         Ok(Some(match name {
             "rust" => {
-                let client = Library::new(runtime.block_on(self.cluster.client()))?;
+                let client = Library::new(runtime.block_on(self.ours.nodes.cluster.client()))?;
                 Box::new(OnRuntime(runtime, client))
             }
             "grpc" => {
-                let channel =
-                    runtime.block_on(grpc::endpoint(&self.gateway, &self.cluster)?.connect())?;
-                Box::new(OnRuntime(runtime, LocksClient::new(channel)))
+                let Caller(client) = runtime.block_on(connect(&self.ours, &self.keys))?;
+                Box::new(OnRuntime(runtime, client))
             }
             "etcd-rust" => {
-                let client = runtime.block_on(self.etcd.connect(etcd))?;
-                let owner = runtime.block_on(Owner::new(client, false))?;
+                let owner: Owner = runtime.block_on(connect(&self.etcd, &self.keys))?;
                 Box::new(OnRuntime(runtime, owner))
             }
             "pipe" => {
-                let mut command = self.cluster.command_line()?;
+                let mut command = self.ours.nodes.cluster.command_line()?;
                 command.arg("pipe");
                 Box::new(Pipe(Program::start(command)?))
             }
             "command-line" => Box::new(Commands(|job: &Job, step| self.command_line(job, step))),
-            "etcdctl" if peers::command(name).is_ok() => Box::new(Commands(move |job: &Job, _| {
+            "etcdctl" if peer::command(name).is_ok() => Box::new(Commands(move |job: &Job, _| {
                 self.etcdctl(job, &format!("https://{etcd}"))
             })),
             _ if programs.join(name).exists() => {
@@ -105,15 +106,15 @@ impl Stage {
 
     fn program(&self, path: &Path) -> io::Result<Command> {
         let mut program = Command::new(path);
-        program.env("LEASEHOLD_ENDPOINTS", self.cluster.endpoint_list());
-        program.envs(self.cluster.keys().expect("it is secured").variables());
-        program.env("GATEWAY", self.gateway.address.to_string());
-        program.env("ETCD", self.etcd.address()?.to_string());
+        program.env("LEASEHOLD_ENDPOINTS", self.ours.nodes.cluster.endpoint_list());
+        program.envs(self.keys.variables());
+        program.env("GATEWAY", self.ours.gateway.address.to_string());
+        program.env("ETCD", self.etcd.endpoints()?[0].to_string());
         Ok(program)
     }
 
     fn command_line(&self, job: &Job, step: usize) -> Option<(Command, &'static str)> {
-        let (mut command, key) = (self.cluster.command_line().ok()?, job.key.as_str());
+        let (mut command, key) = (self.ours.nodes.cluster.command_line().ok()?, job.key.as_str());
         let (own, all) = (format!("{key}/{step}"), job.size.to_string());
         let (arguments, mark): (&[&str], _) = match job.feature {
             Feature::Lock => (&["lock", key, "--", "echo", "done"], "done"),
@@ -127,8 +128,8 @@ impl Stage {
     }
 
     fn etcdctl(&self, job: &Job, url: &str) -> Option<(Command, &'static str)> {
-        let (mut command, key) = (peers::command("etcdctl").ok()?, job.key.as_str());
-        let files = self.cluster.keys()?.variables().map(|(_, file)| file);
+        let (mut command, key) = (peer::command("etcdctl").ok()?, job.key.as_str());
+        let files = self.keys.variables().map(|(_, file)| file);
         command.envs(["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"].into_iter().zip(files));
         let (arguments, mark): (&[&str], _) = match job.feature {
             Feature::Lock => (&["lock", key, "--", "echo", "done"], "done"),
@@ -139,4 +140,10 @@ impl Stage {
         command.env("ETCDCTL_ENDPOINTS", url).args(arguments);
         Some((command, mark))
     }
+}
+
+async fn connect<L: Locker<Access = Access>>(nodes: &impl Nodes, keys: &Keys) -> Result<L, Fault> {
+    let endpoints = vec![nodes.endpoints()?[0].to_string()];
+    L::connect(Access { system: System::Etcd, endpoints, tls: Some(keys.texts()?) }, String::new())
+        .await
 }

@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 
-use super::job::Job;
+use super::job::{Feature, Job};
 use crate::page::{Spread, Table, number};
 
 /// One job through one interface.
 #[derive(Debug, Serialize)]
-pub struct Cell {
+pub(super) struct Cell {
     pub(super) job: Job,
     pub(super) interface: &'static str,
     /// The time of a step in each round, in microseconds.
@@ -30,18 +30,26 @@ fn ratio(above: &[f64], below: &[f64]) -> Option<f64> {
 
 impl Cell {
     /// Returns how many times as fast as etcd it is.
-    pub fn lead(&self) -> Option<f64> {
+    pub(super) fn lead(&self) -> Option<f64> {
         ratio(&self.etcd, &self.ours)
     }
 
+    /// A listed key has more fields than etcd's, which these interfaces must convert. And a process's first use of
+    /// TLS waits for entropy, which takes longer than a short command.
+    pub(super) fn is_exempt(&self) -> bool {
+        let converts =
+            ["python", "java", "grpc", "pipe"].iter().any(|name| self.interface.starts_with(name));
+        self.interface == "command-line" || (converts && self.job.feature == Feature::List)
+    }
+
     /// Returns the job and the interface.
-    pub fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         format!("{} through {}", self.job, self.interface)
     }
 }
 
 /// Returns a row for each cell, the smallest lead over etcd first.
-pub fn long(cells: &[Cell]) -> Table {
+pub(super) fn long(cells: &[Cell]) -> Table {
     let mut sorted: Vec<_> = cells.iter().collect();
     let lead = |cell: &Cell| cell.lead().unwrap_or(f64::INFINITY);
     sorted.sort_by(|one, other| lead(one).total_cmp(&lead(other)));
@@ -63,7 +71,7 @@ pub fn long(cells: &[Cell]) -> Table {
 }
 
 /// Returns a row for each job, with Rust's time and each interface's lead over etcd.
-pub fn short(cells: &[Cell]) -> Table {
+pub(super) fn short(cells: &[Cell]) -> Table {
     let interfaces = super::stage::INTERFACES.map(|(name, _)| name);
     let mut table =
         Table::new(["times etcd's speed", "step in Rust, µs"].into_iter().chain(interfaces));

@@ -7,26 +7,24 @@ use std::process::{Command, Stdio};
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process::{Process, tool};
 
-use super::tasks::{Keys, time_until};
-use super::{Mode, Outcome, Plan, Record, Target};
+use super::{Mode, Outcome, Plan, Record, Target, time_until};
 use crate::usage::Used;
 
 /// Returns the command that runs a plan in the style `threads` or `events`.
-pub(crate) fn command(address: &str, plan: Plan, keys: Keys, style: &str) -> io::Result<Command> {
+pub(crate) fn command(address: &str, plan: Plan, style: &str) -> io::Result<Command> {
     let Mode::Closed { in_flight } = plan.mode else {
         return Err(io::Error::other("the C program runs closed loops only"));
     };
-    let keys = if keys == Keys::One { 0 } else { plan.keys.max(in_flight) };
     let mut command = Command::new(tool("bench-c")?);
     command.arg(address).stdin(Stdio::null()).stdout(Stdio::piped());
-    command.args([plan.connections, in_flight, keys].map(|count| count.to_string()));
+    command.args([plan.connections, in_flight, plan.keys].map(|count| count.to_string()));
     command.args([plan.ttl_ms.into(), plan.warm_up_ms, plan.run_ms].map(|ms: u64| ms.to_string()));
     command.arg(style);
     Ok(command)
 }
 
-pub(super) fn run(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Outcome> {
-    let mut program = Process::spawn(command(&target.address, plan, keys, style)?)?;
+pub(super) fn run(target: &Target, plan: Plan, style: &str) -> io::Result<Outcome> {
+    let mut program = Process::spawn(command(&target.address, plan, style)?)?;
     let output = BufReader::new(program.child().stdout.take().expect("it is piped"));
     let mut numbers = output.lines().map(|line| line?.parse::<u64>().map_err(io::Error::other));
 

@@ -1,60 +1,44 @@
-//! The load through the `leasehold` crate: one client for each connection.
+//! The closed loop through the Rust library in this process, whose allocations and instructions are counted.
 
 use std::io;
 use std::time::Duration;
 
-use leasehold::{Client, Config, Guard, Session};
+use leasehold::Config;
+use leasehold_harness::random;
+use leasehold_workload::{Crowd, Library, Step};
 
-use super::tasks::{self, Keys, Locker, Threads};
-use super::{Outcome, Plan};
+use super::{Mode, Outcome, Plan, Record};
+use crate::usage::Used;
 
-/// A client and one of its sessions.
-#[derive(Clone)]
-pub(crate) struct Owner {
-    pub(crate) client: Client,
-    session: Session,
-    ttl: Duration,
-}
-
-impl Owner {
-    pub(crate) fn new(client: Client, ttl: Duration) -> Result<Self, String> {
-        let session = client.session(ttl).map_err(|error| error.to_string())?;
-        Ok(Self { client, session, ttl })
-    }
-}
-
-impl Locker for Owner {
-    type Hold = Guard;
-
-    async fn acquire(&self, key: &str) -> Result<Guard, String> {
-        self.session.lock(key).await.map_err(|error| error.to_string())
-    }
-
-    async fn release(&self, guard: Guard) -> Result<(), String> {
-        guard.release().await.map_err(|error| error.to_string())
-    }
-
-    async fn rival(&self) -> Result<Self, String> {
-        Self::new(self.client.clone(), self.ttl)
-    }
-
-    async fn close(self) -> Result<(), String> {
-        self.client.close().await.map_err(|error| error.to_string())
-    }
-}
-
-/// Runs a plan through the library, and measures what the processes `nodes` use.
+/// Runs a plan without its warm-up, and measures what the processes `nodes` use.
 pub(crate) fn run(
     config: &Config,
     nodes: &[u32],
     plan: Plan,
-    keys: Keys,
-    threads: Threads,
+    has_one_thread: bool,
 ) -> io::Result<Outcome> {
-    let ttl = Duration::from_millis(u64::from(plan.ttl_ms));
-    tasks::run(plan, keys, threads, nodes, async || {
-        let config = config.clone().label("bench");
-        let client = Client::with_config(config).await.map_err(|error| error.to_string())?;
-        Owner::new(client, ttl)
+    let Mode::Closed { in_flight } = plan.mode else {
+        return Err(io::Error::other("the library runs closed loops only"));
+    };
+    let crowd =
+        Crowd { has_one_thread, ..Crowd::of(plan.connections).closed(in_flight, Step::LOCK) };
+    // The locks of an earlier run may still be held.
+    let prefix = format!("{:x}", u32::from_le_bytes(random::bytes()));
+    let started = leasehold_workload::Plan { crowd, prefix, program: "bench".to_owned() };
+    crowd.runtime()?.block_on(async {
+        let started = leasehold_workload::start::<Library>(config.clone(), started);
+        let (running, before) = (started.await.map_err(io::Error::other)?, Used::own(nodes)?);
+        running.begin();
+        tokio::time::sleep(Duration::from_millis(plan.run_ms)).await;
+        let (report, used) = (running.report(), Used::own(nodes)? - before);
+        let acquire = report.answered.iter().map(|it| it.done_ns - it.due_ns).collect();
+        let errors = report.failed.into_iter().map(|(_, text)| (text, 1)).collect();
+        let outcome = Outcome::new(plan, Record { acquire, errors, ..Record::default() }, 0, used);
+        // The releases are not timed.
+        Ok(Outcome {
+            operations: 2 * outcome.operations,
+            ops_per_s: 2.0 * outcome.ops_per_s,
+            ..outcome
+        })
     })
 }

@@ -7,17 +7,13 @@
 //! cluster therefore shows up in the latencies instead of slowing the generator down. In the closed
 //! loop a fixed number of cycles is always in progress.
 //!
-//! `tasks` runs the same loops through any client library, and `Target` chooses among Leasehold's.
+//! `Target` also runs such loops through the C library, and through the Rust library within this process.
 
 pub(crate) mod c;
 mod connection;
 pub(crate) mod library;
-pub(crate) mod pace;
 mod session;
-mod sleeper;
 mod target;
-pub mod tasks;
-pub(crate) mod trace;
 
 use std::io;
 use std::net::SocketAddr;
@@ -62,7 +58,7 @@ pub struct Plan {
     /// Number of connections, each with its own session.
     pub connections: usize,
     /// Number of keys per connection. It must exceed the number of cycles in progress on the
-    /// connection, or its own acquires contend with each other.
+    /// connection, or its own acquires contend with each other. With 0, all cycles of the C library compete for one key.
     pub keys: usize,
     /// TTL of the sessions, in milliseconds. Sessions are renewed every quarter of it; a renewal
     /// that is not acknowledged ends the run with an error.
@@ -73,6 +69,14 @@ pub struct Plan {
     pub warm_up_ms: u64,
     /// Length of the recorded part, in milliseconds.
     pub run_ms: u64,
+}
+
+impl Plan {
+    /// Returns a closed loop without a warm-up.
+    pub(crate) const fn closed(connections: usize, in_flight: usize, run_ms: u64) -> Self {
+        let (mode, keys) = (Mode::Closed { in_flight }, 4 * in_flight);
+        Self { mode, connections, keys, ttl_ms: 60_000, value_len: 0, warm_up_ms: 0, run_ms }
+    }
 }
 
 /// What a run measured.
@@ -95,9 +99,6 @@ pub struct Outcome {
     pub unfinished: u64,
     /// What the generator, with its client library, and the nodes used in the recorded part.
     pub used: Used,
-    /// How late a thread woke that only slept meanwhile. Only for an open loop through a library.
-    #[serde(default)]
-    pub sleeper: Option<Summary>,
 }
 
 impl Outcome {
@@ -112,29 +113,7 @@ impl Outcome {
             errors: record.errors,
             unfinished,
             used,
-            sleeper: None,
         }
-    }
-
-    /// Returns the p99 of `sleeper` in milliseconds, or NaN.
-    pub fn sleeper_p99_ms(&self) -> f64 {
-        self.sleeper.map_or(f64::NAN, |late| late.p99_us / 1e3)
-    }
-
-    /// Returns the share of the recorded part for which the host withheld the cores, in percent.
-    pub fn steal_percent(&self) -> f64 {
-        self.used.steal_ns as f64 / 1e4 / self.plan.run_ms as f64
-    }
-
-    /// Divides a total of the recorded part by the number of operations.
-    pub fn per_operation(&self, total: u64) -> f64 {
-        total as f64 / self.operations.max(1) as f64
-    }
-
-    /// Processor time per operation of the leader, of a follower and of the client, in
-    /// microseconds.
-    pub fn cpu_us(&self) -> [f64; 3] {
-        self.used.cpu_ns().map(|total_ns| self.per_operation(total_ns) / 1e3)
     }
 }
 
@@ -152,6 +131,10 @@ impl Record {
     pub(crate) fn new(from_ns: u64) -> Self {
         Self { from_ns, ..Self::default() }
     }
+}
+
+pub(crate) fn time_until(ns: u64) -> Duration {
+    Duration::from_nanos(ns.saturating_sub(now_ns()))
 }
 
 /// Runs a plan against one node, which should lead the shard.

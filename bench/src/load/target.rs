@@ -7,13 +7,12 @@ use leasehold::Config;
 use leasehold_harness::cluster::{Cluster, PATIENCE};
 use leasehold_harness::keys;
 
-use super::tasks::{Keys, Threads};
 use super::{Outcome, Plan, c, library, run_bare};
 
 /// The client that sends a load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// The Rust library in an ordinary `#[tokio::main]` program, with a task for each cycle.
+    /// The Rust library in an ordinary `#[tokio::main]` program, with a task for each cycle. Closed loops only.
     Library,
     /// The same on a runtime of one thread.
     OneThread,
@@ -21,7 +20,7 @@ pub enum Client {
     C,
     /// The C library, with one event loop for all cycles. Closed loops only.
     CEvents,
-    /// The protocol without a library, on one thread. Distinct keys only.
+    /// The protocol without a library, on one thread.
     Bare,
 }
 
@@ -54,18 +53,13 @@ impl Target {
     }
 
     /// Runs a plan.
-    pub fn run(&self, client: Client, plan: Plan, keys: Keys) -> io::Result<Outcome> {
-        match (client, keys) {
-            (Client::Library, _) => {
-                library::run(&self.config, &self.nodes, plan, keys, Threads::PerCore)
-            }
-            (Client::OneThread, _) => {
-                library::run(&self.config, &self.nodes, plan, keys, Threads::One)
-            }
-            (Client::C, _) => c::run(self, plan, keys, "threads"),
-            (Client::CEvents, _) => c::run(self, plan, keys, "events"),
-            (Client::Bare, Keys::Distinct) => run_bare(self.leader, plan, &self.nodes),
-            (Client::Bare, Keys::One) => Err(io::Error::other("a bare connection cannot compete")),
+    pub fn run(&self, client: Client, plan: Plan) -> io::Result<Outcome> {
+        match client {
+            Client::Library => library::run(&self.config, &self.nodes, plan, false),
+            Client::OneThread => library::run(&self.config, &self.nodes, plan, true),
+            Client::C => c::run(self, plan, "threads"),
+            Client::CEvents => c::run(self, plan, "events"),
+            Client::Bare => run_bare(self.leader, plan, &self.nodes),
         }
     }
 }

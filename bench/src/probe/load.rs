@@ -9,8 +9,7 @@ use rustix::event::epoll;
 use rustix::time::Timespec;
 
 use super::{ANSWER_LEN, CONTENT, REQUEST_LEN, connect};
-use crate::load::tasks::time_until;
-use crate::load::{Mode, Outcome, Plan, Record};
+use crate::load::{Mode, Outcome, Plan, Record, time_until};
 use crate::usage::Used;
 use leasehold_harness::clock::now_ns;
 

@@ -21,7 +21,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use self::log::Log;
-use crate::load::{Mode, Outcome, Plan};
+use crate::load::{Outcome, Plan};
+use crate::page::number;
 use crate::stats::{Latencies, Summary};
 use crate::storage::Disks;
 use leasehold_harness::clock::Deadline;
@@ -52,7 +53,7 @@ pub struct Probe {
 }
 
 /// The parts of the probe's latency with one request in flight.
-#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug)]
 pub struct Parts {
     /// A plain `fdatasync` of one request.
     pub sync: Summary,
@@ -62,11 +63,18 @@ pub struct Parts {
     pub round_trip: Summary,
 }
 
-impl Parts {
-    /// Median of the sync and of the two round trips that a replicated request contains, in
-    /// microseconds.
-    pub fn sum_us(&self) -> f64 {
-        self.sync_of_three.p50_us + 2.0 * self.round_trip.p50_us
+impl std::fmt::Display for Parts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [sync, of_three, round_trip] =
+            [self.sync, self.sync_of_three, self.round_trip].map(|it| it.p50_us / 1e3);
+        // A replicated request contains a sync and two round trips.
+        let [sync, of_three, round_trip, sum] =
+            [sync, of_three, round_trip, of_three + 2.0 * round_trip].map(number);
+        writeln!(
+            f,
+            "An `fdatasync` takes {sync} ms alone, and {of_three} ms beside two others, as on three nodes. \
+             A round trip takes {round_trip} ms.\nSo a replicated request takes at least {sum} ms."
+        )
     }
 }
 
@@ -126,8 +134,8 @@ impl Probe {
     }
 
     /// Measures the parts of a request one by one.
-    pub fn parts(&self, plan: Plan) -> io::Result<Parts> {
-        let plan = Plan { mode: Mode::Closed { in_flight: 1 }, connections: 1, ..plan };
+    pub fn parts(&self, time: Duration) -> io::Result<Parts> {
+        let plan = Plan::closed(1, 1, time.as_millis() as u64);
         let round_trip = load::run(self.echo, plan, &[])?.acquire;
         let plain = |name: &str| Log::create(&self.dir.path().join(name));
         let logs = [plain("plain-1")?, plain("plain-2")?, plain("plain-3")?];

@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_harness::clock::now_ns;
 
 use super::log::Log;
-use crate::load::tasks::time_until;
+use crate::load::time_until;
 
 /// The least time between the beginnings of overlapping syncs. A basic cloud volume takes 3,000 writes a second.
 const INTERVAL: Duration = Duration::from_micros(333);

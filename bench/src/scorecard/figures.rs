@@ -4,16 +4,18 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use leasehold_workload::{Report, SLICE};
+use leasehold_workload::Report;
 use serde::Serialize;
 
+use crate::figures::{answers, ms};
 use crate::page::number;
-use crate::stats::Latencies;
+use crate::run::{Role, Run};
 
 /// A program has recovered while it gets this share of its rate before the event.
 const RECOVERED_SHARE: f64 = 0.5;
+const SLICE: Duration = Duration::from_millis(50);
 /// Rates are averaged over this many slices, because a slow link delivers answers in waves.
-const SLICES_PER_PERIOD: usize = 2;
+const SLICES_PER_PERIOD: u64 = 2;
 
 /// What one run has measured.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -44,49 +46,42 @@ impl Figures {
         admin_ms: f64::INFINITY,
     };
 
-    /// `after` is the time from the event to the end of the run, counted from its start.
-    pub(super) fn of(
-        light: &Report,
-        crowd: &Report,
-        after: &Range<Duration>,
-        admin: Duration,
-    ) -> Self {
-        let mut latencies = Latencies::default();
-        light.latencies.iter().for_each(|latency| latencies.record(latency.as_nanos() as u64));
-        let summary = latencies.summary();
-        let served: u64 = light.served.iter().chain(&crowd.served).sum();
-        let recovery =
-            time_to_recover(&light.served, after).max(time_to_recover(&crowd.served, after));
+    pub(super) fn of(run: &Run) -> Self {
+        let [light, crowd] =
+            [Role::User, Role::Busy].map(|role| run.report(role).expect("it runs"));
+        let (whole_ns, seconds) =
+            (run.whole_ns(), (run.after_ns.end - run.steady_ns.start) as f64 / 1e9);
+        let recovery = |report| time_to_recover(report, &run.steady_ns, &run.after_ns);
+        // A large close lasts as long as its one call.
+        let closer = run
+            .report(Role::Visitor)
+            .filter(|_| run.case.crowd(Role::Visitor).is_some_and(|it| it.clients == 1));
+        let close_ms = closer.map_or(0.0, |report| run.due_in(report, &run.after_ns).max_us / 1e3);
+        let (summary, failed) =
+            (run.due_in(light, &whole_ns), run.reports.iter().flat_map(|(_, it)| &it.failed));
         Self {
-            rate: served as f64 / after.end.as_secs_f64(),
+            rate: (answers(light, &whole_ns) + answers(crowd, &whole_ns)) / seconds,
             p50_ms: summary.p50_us / 1e3,
             p99_ms: summary.p99_us / 1e3,
-            recovery_ms: recovery.as_millis() as f64,
-            errors: (light.errors + crowd.errors) as f64,
+            recovery_ms: ms(recovery(light).max(recovery(crowd))).max(close_ms),
+            errors: failed.filter(|(at_ns, _)| whole_ns.contains(at_ns)).count() as f64,
             lost: (light.lost + crowd.lost) as f64,
-            admin_ms: admin.as_secs_f64() * 1e3,
+            admin_ms: ms(run.administrator.expect("it is measured")),
         }
-    }
-
-    /// Adds the report of a program that belongs to the event. The event lasts as long as its timed call.
-    pub(super) fn add_visitor(&mut self, visitor: &Report) {
-        self.errors += visitor.errors as f64;
-        let longest_call = visitor.latencies.iter().max().copied().unwrap_or_default();
-        self.recovery_ms = self.recovery_ms.max(longest_call.as_millis() as f64);
     }
 }
 
 /// Adds up the slow periods. The end of the last one would depend on a single hiccup.
-fn time_to_recover(served: &[u64], after: &Range<Duration>) -> Duration {
-    let slice_at = |time: Duration| time.div_duration_f64(SLICE) as usize;
-    let mean = |slices: Range<usize>| {
-        let sum: u64 = served.iter().take(slices.end).skip(slices.start).sum();
-        sum as f64 / slices.len() as f64
+fn time_to_recover(report: &Report, before_ns: &Range<u64>, after_ns: &Range<u64>) -> Duration {
+    let rate = |period_ns: &Range<u64>| {
+        answers(report, period_ns) / (period_ns.end - period_ns.start) as f64
     };
-    let (event, end) = (slice_at(after.start), slice_at(after.end));
-    let enough = RECOVERED_SHARE * mean(0..event);
-    let is_slow = |first: &usize| mean(*first..first + SLICES_PER_PERIOD) < enough;
-    SLICE * (event..=end - SLICES_PER_PERIOD).filter(is_slow).count() as u32
+    let (slice_ns, enough) = (SLICE.as_nanos() as u64, RECOVERED_SHARE * rate(before_ns));
+    let period_ns = SLICES_PER_PERIOD * slice_ns;
+    let starts_ns = (after_ns.start..=after_ns.end - period_ns).step_by(slice_ns as usize);
+    SLICE
+        * starts_ns.filter(|start_ns| rate(&(*start_ns..start_ns + period_ns)) < enough).count()
+            as u32
 }
 
 impl fmt::Display for Figures {
@@ -165,11 +160,13 @@ impl Figure {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_workload::Sample;
+
     use super::*;
 
     #[test]
     fn the_time_to_recover_is_that_of_the_slow_periods_after_the_event() {
-        let cases: [(&str, &[u64], u32); 5] = [
+        let cases: [(&str, &[usize], u32); 5] = [
             ("steady", &[9, 9, 9, 9, 9, 9, 9, 9], 0),
             ("in waves", &[18, 0, 18, 0, 18, 0, 18, 0], 0),
             ("an outage", &[9, 9, 0, 0, 0, 20, 9, 9], 2),
@@ -177,7 +174,19 @@ mod tests {
             ("nothing since the event", &[9, 9], 5),
         ];
         for (name, served, slices) in cases {
-            assert_eq!(time_to_recover(served, &(2 * SLICE..8 * SLICE)), slices * SLICE, "{name}");
+            let at = |slice| slice * SLICE.as_nanos() as u64;
+            let in_slice = |(slice, count): (u64, &usize)| {
+                vec![Sample { task: 0, due_ns: 0, done_ns: at(slice) }; *count]
+            };
+            let report = Report {
+                answered: (0..).zip(served).flat_map(in_slice).collect(),
+                ..Report::default()
+            };
+            assert_eq!(
+                time_to_recover(&report, &(0..at(2)), &(at(2)..at(8))),
+                slices * SLICE,
+                "{name}"
+            );
         }
     }
 }

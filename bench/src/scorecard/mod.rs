@@ -1,28 +1,28 @@
 //! Compares two versions in many scenarios, and reports what stays worse in the new one
 //! (docs/contributing/SCORECARD.md).
 //!
-//! `scenario` chooses what to run, `run` measures one version once, and `figures` and `prices` say what counts
+//! `scenario` chooses what to run, `case` gives that to the runner, and `figures` and `prices` say what counts
 //! as worse. One run is short and noisy, so a figure is reported only if it is worse in each of several rounds.
 
+mod case;
 mod figures;
 mod prices;
-mod program;
-mod run;
 mod scenario;
-mod stage;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use clap::builder::RangedU64ValueParser;
-use leasehold_harness::process;
 use serde::Serialize;
 
 use self::figures::{Figure, Figures};
 use self::prices::Price;
 use self::scenario::{Filter, Scenario};
 use crate::page::{Spread, Table};
+use crate::report::Report;
+use crate::run::{Meter, measure};
+use crate::stage::{Build, Stage};
+use crate::systems::System;
 
 /// Noise that makes a figure look worse in one round of five does so in all of these once in 600 times.
 const ROUNDS: usize = 4;
@@ -44,9 +44,6 @@ pub struct Options {
     /// Chooses the scenarios of a usual run.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// The number of rounds in all of which a figure must be worse.
-    #[arg(long, default_value_t = ROUNDS, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
-    rounds: usize,
     /// Give both versions the old library, so that only the nodes differ.
     #[arg(long)]
     nodes_only: bool,
@@ -62,9 +59,7 @@ struct Version {
     name: String,
     /// The second number of that version.
     minor: u32,
-    /// The directory of `leaseholdd`.
-    nodes: PathBuf,
-    workload: PathBuf,
+    build: Build,
 }
 
 impl Version {
@@ -79,7 +74,14 @@ impl Version {
         let name = printed.trim().trim_start_matches("leaseholdd ").to_owned();
         let minor = name.split('.').nth(1).and_then(|minor| minor.parse().ok());
         let unknown = || io::Error::other(format!("{} prints no version", server.display()));
-        Ok(Self { minor: minor.ok_or_else(unknown)?, name, nodes: nodes.to_owned(), workload })
+        let build = Build { nodes: Some(nodes.to_owned()), library: Some(library.to_owned()) };
+        Ok(Self { minor: minor.ok_or_else(unknown)?, name, build })
+    }
+
+    fn measure(&self, scenario: Scenario) -> io::Result<Figures> {
+        let case = scenario.case();
+        let mut stage = Stage::start(System::Library, &case.setting, &self.build)?;
+        Ok(Figures::of(&measure(&case, &mut stage, &[Meter::Administrator])?))
     }
 }
 
@@ -92,7 +94,7 @@ struct Round {
 
 /// The result of one scenario.
 #[derive(Debug, Serialize)]
-pub struct Outcome {
+struct Outcome {
     scenario: Scenario,
     rounds: Vec<Round>,
     /// The figures that were worse in all rounds.
@@ -103,15 +105,14 @@ pub struct Outcome {
 
 /// The result of all scenarios.
 #[derive(Debug, Serialize)]
-pub struct Scorecard {
+struct Scorecard {
     new: String,
     old: String,
     outcomes: Vec<Outcome>,
 }
 
 /// Runs the scenarios that the options select. Prints its progress to the standard error.
-pub fn run(options: &Options) -> io::Result<Scorecard> {
-    process::raise_open_files()?;
+pub fn run(options: &Options, rounds: Option<u16>, report: &mut Report) -> io::Result<()> {
     let new_library = if options.nodes_only { &options.old } else { &options.new };
     let new = Version::find(&options.new, new_library)?;
     let old = Version::find(&options.old, &options.old)?;
@@ -127,13 +128,16 @@ pub fn run(options: &Options) -> io::Result<Scorecard> {
         eprintln!("{number}/{} {scenario}", scenarios.len());
         let prices = prices::between(old.minor, new.minor, scenario);
         let measure = |index| measure_round(scenario, &new, &old, index, options.verbose);
-        let outcome = judge(scenario, &prices, options.rounds, measure)?;
+        let outcome = judge(scenario, &prices, rounds.map_or(ROUNDS, usize::from), measure)?;
         for figure in &outcome.worse {
             eprintln!("    worse: {}", figure.name());
         }
         outcomes.push(outcome);
     }
-    Ok(Scorecard { new: new.name, old: old.name, outcomes })
+    report.goal(outcomes.iter().all(|outcome| outcome.worse.is_empty()), "no figure stays worse");
+    let scorecard = Scorecard { new: new.name, old: old.name, outcomes };
+    report.show(&scorecard);
+    report.keep(&scorecard)
 }
 
 /// Measures rounds as long as some figure has been worse in all of them.
@@ -167,7 +171,7 @@ fn measure_round(
     is_verbose: bool,
 ) -> io::Result<Round> {
     let measure = |version: &Version| {
-        let measured = run::measure(scenario, version);
+        let measured = version.measure(scenario);
         match &measured {
             Ok(figures) if is_verbose => eprintln!("    {figures}  {}", version.name),
             Ok(_) => {}
@@ -185,13 +189,6 @@ fn measure_round(
         return Err(io::Error::other(format!("neither version can run {scenario}: {error}")));
     }
     Ok(Round { new: new.unwrap_or(Figures::FAILED), old: old.unwrap_or(Figures::FAILED) })
-}
-
-impl Scorecard {
-    /// Returns whether no figure has stayed worse.
-    pub fn is_clean(&self) -> bool {
-        self.outcomes.iter().all(|outcome| outcome.worse.is_empty())
-    }
 }
 
 impl std::fmt::Display for Scorecard {

@@ -2,23 +2,12 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use clap::ValueEnum;
-use leasehold_protocol::limits::{FAST_TTL_MS_MIN, TTL_MS_MIN};
-use leasehold_workload::Role;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use serde::{Serialize, Serializer};
-
-/// Longer than the TTL of the locks that the programs keep, so that every loss shows.
-const AFTER_EVENT: Duration = Duration::from_millis(2_200);
-/// A fight for connections takes seconds: a connection becomes idle only after two, and a refused client pauses for
-/// longer if its TTL allows that.
-const FIGHT_TTL: Duration = Duration::from_secs(3);
-/// Longer than the TTL of the sessions that are closed.
-const AFTER_LARGE_CLOSE: Duration = Duration::from_secs(6);
 
 /// The scenarios that have ever shown a fault. Every usual run has them.
 const KNOWN: &[&str] = &[
@@ -45,6 +34,8 @@ const KNOWN: &[&str] = &[
     "tenants/few-holders/full-restart",
     // Holders left no socket for an administrator's hello.
     "full-nodes/few-holders/leader-dies",
+    // Each light client had four connections.
+    "tls/fleet/leader-dies",
 ];
 
 /// Where and how three nodes run. Unless it says otherwise: on loopback, in memory, with default settings.
@@ -73,10 +64,6 @@ pub(super) enum Setting {
 }
 
 impl Setting {
-    pub(super) const fn has_tenants(self) -> bool {
-        matches!(self, Self::Tenants | Self::FullNodes)
-    }
-
     /// A general value makes sense with all other general ones. `Scenario::makes_sense` knows the rest.
     const fn is_general(self) -> bool {
         !matches!(self, Self::Links100Mbit | Self::Links10Mbit | Self::FullNodes)
@@ -93,23 +80,12 @@ pub(super) enum Crowd {
     Contended,
     Values,
     FewHolders,
+    Fleet,
 }
 
 impl Crowd {
     const fn is_general(self) -> bool {
-        !matches!(self, Self::FewHolders)
-    }
-
-    pub(super) const fn role(self) -> Role {
-        match self {
-            Self::Tasks => Role::Tasks,
-            Self::Processes => Role::Processes,
-            Self::Holders => Role::Holders,
-            Self::Busy => Role::Busy,
-            Self::Contended => Role::Contended,
-            Self::Values => Role::Values,
-            Self::FewHolders => Role::FewHolders,
-        }
+        !matches!(self, Self::FewHolders | Self::Fleet)
     }
 }
 
@@ -197,6 +173,7 @@ impl Scenario {
                 is_job && (event == Event::None || event.needs_three_nodes())
             }
             (Setting::FullNodes, _) => crowd == Crowd::FewHolders && event == Event::LeaderDies,
+            (Setting::Tls, _) if crowd == Crowd::Fleet => event.is_general(),
             (_, Event::LargeClose) => is_job,
             (_, Event::FullRestart) => setting == Setting::Tenants && crowd == Crowd::FewHolders,
             _ => self.is_general(),
@@ -228,44 +205,6 @@ impl Scenario {
             }
         }
         chosen
-    }
-
-    /// Returns the TTL of the locks that the light user and `Crowd::Holders` keep.
-    pub(super) fn short_ttl(self) -> Duration {
-        if self.is_fight_for_connections() {
-            return FIGHT_TTL;
-        }
-        let is_fast = self.setting == Setting::FastFailover;
-        Duration::from_millis(if is_fast { FAST_TTL_MS_MIN } else { TTL_MS_MIN }.into())
-    }
-
-    /// Returns the length of `Event::Pause`. The manual promises that locks outlast it.
-    pub(super) fn pause(self) -> Duration {
-        // The renewals of fast failover keep a slow host busy. There, a longer pause costs every version most of its
-        // locks, and so hides the differences.
-        let share_of_ttl = if self.setting == Setting::FastFailover { 0.3 } else { 0.44 };
-        self.short_ttl().mul_f64(share_of_ttl)
-    }
-
-    /// Returns for how long a run goes on after its event.
-    pub(super) fn time_after_event(self) -> Duration {
-        if self.is_fight_for_connections() {
-            return 2 * FIGHT_TTL;
-        }
-        if self.event == Event::LargeClose { AFTER_LARGE_CLOSE } else { AFTER_EVENT }
-    }
-
-    /// Returns the clients that fill the nodes before the measurement begins.
-    pub(super) const fn flood(self) -> Option<Role> {
-        match (self.setting, self.event) {
-            (Setting::FullNodes, _) => Some(Role::Settlers),
-            (_, Event::FullRestart) => Some(Role::Flood),
-            _ => None,
-        }
-    }
-
-    fn is_fight_for_connections(self) -> bool {
-        self.flood().is_some() || (self.setting == Setting::Tenants && self.event == Event::Burst)
     }
 
     fn values(self) -> [String; 3] {
@@ -343,7 +282,7 @@ mod tests {
     #[test]
     fn a_filter_names_values_in_any_order_and_must_select_something() {
         let count = |text: &str| text.parse().map(|filter| Scenario::matching(&[filter]).len());
-        assert_eq!(["tls", "burst/tls", "tls/busy/none"].map(count), [Ok(51), Ok(6), Ok(1)]);
+        assert_eq!(["tls", "burst/tls", "tls/busy/none"].map(count), [Ok(59), Ok(7), Ok(1)]);
         for wrong in ["", "tsl", "tls/loopback", "full-nodes/burst"] {
             assert!(count(wrong).unwrap_err().contains("links-20ms"), "{wrong}");
         }

@@ -7,21 +7,23 @@ use std::process::Command;
 
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE};
-use leasehold_harness::loop_disk::{isolate_mounts, run};
+use leasehold_harness::loop_disk::{LoopDisk, isolate_mounts, run};
 use leasehold_harness::process::{POLL, Process, tool};
-use serde::Serialize;
 use tempfile::TempDir;
 
 use super::network_disk::{IMAGE, WRITES};
 
 /// A kind of storage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
     /// A tmpfs.
     Memory,
     /// The disk of the temporary directory, which the nodes share.
+    #[default]
     Local,
+    /// The same with a file system for each node, which can be made to hang.
+    #[value(skip)]
+    Separate,
     /// Network disks whose writes take 1 ms.
     #[value(name = "1ms")]
     Network1,
@@ -41,7 +43,7 @@ impl Kind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
-            Self::Local => "local disk",
+            Self::Local | Self::Separate => "local disk",
             Self::Network1 => "network, 1 ms",
             Self::Network2 => "network, 2 ms",
             Self::Limited => "network, 1 ms, 3,000 writes/s",
@@ -53,7 +55,7 @@ impl Kind {
     /// Returns the arguments of `bench network-disk`, if it is one.
     const fn model(self) -> Option<&'static [&'static str]> {
         match self {
-            Self::Memory | Self::Local => None,
+            Self::Memory | Self::Local | Self::Separate => None,
             Self::Network1 => Some(&["1000"]),
             Self::Network2 => Some(&["2000"]),
             Self::Limited => Some(&["1000", "3000"]),
@@ -68,6 +70,7 @@ impl Kind {
 pub struct Disks {
     // They are unmounted before the directory is deleted.
     models: Vec<Model>,
+    separate: Vec<LoopDisk>,
     root: TempDir,
 }
 
@@ -76,7 +79,7 @@ impl Disks {
     pub fn new(kind: Kind, nodes: usize) -> io::Result<Self> {
         let parent = if kind == Kind::Memory { "/dev/shm".into() } else { std::env::temp_dir() };
         let root = tempfile::Builder::new().prefix("leasehold-disks-").tempdir_in(parent)?;
-        let mut disks = Self { models: Vec::new(), root };
+        let mut disks = Self { models: Vec::new(), separate: Vec::new(), root };
         if kind.model().is_some() {
             isolate_mounts()?;
         }
@@ -88,7 +91,12 @@ impl Disks {
         }
         // Only now, so that no server sees another one's file system.
         disks.models.iter().try_for_each(Model::mount)?;
-        (0..nodes).try_for_each(|node| fs::create_dir(disks.dir(node)))?;
+        for node in 0..nodes {
+            match kind {
+                Kind::Separate => disks.separate.push(LoopDisk::mount(&disks.dir(node))?),
+                _ => fs::create_dir(disks.dir(node))?,
+            }
+        }
         Ok(disks)
     }
 

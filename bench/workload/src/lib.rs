@@ -1,81 +1,92 @@
-//! What the scorecard and its program `workload` say to each other.
+//! The clients of the benchmarks. A [`Crowd`] says what they do, and a [`Locker`] is one of them in some lock
+//! service. So every system gets the same loops, clock and record.
 //!
-//! The program gets a `Plan` as its argument, and prints an empty line when its load runs. The first line of its
-//! input begins the measurement. At the second, it prints a `Report` and exits. Both are JSON.
+//! A crowd is a process. Its argument is a [`Plan`], and its environment names the cluster and the credentials. It
+//! prints an empty line when it is ready. The first line of its input begins its work, and at the second it prints a
+//! [`Report`] and exits. Both are JSON.
 
-use std::time::Duration;
+mod crowd;
+mod library;
+mod record;
+mod start;
+mod task;
 
-use serde::{Deserialize, Serialize};
+use std::io;
 
-/// The report counts the locks of each such period.
-pub const SLICE: Duration = Duration::from_millis(50);
+pub use self::crowd::{Crowd, Pace, Plan, Step};
+pub use self::library::Library;
+pub use self::record::{Record, Report, Sample};
+pub use self::start::start;
+pub use self::task::Task;
 
-/// What the program does. In the roles before `Doomed`, each client also keeps one lock throughout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
-    /// One client takes 250 locks a second, whether or not earlier ones are answered, and times its calls.
-    Light,
-    /// One client has 1,000 tasks, each of which locks and releases a key of its own in a loop.
-    Tasks,
-    /// The same with a value of 4 KB in each lock.
-    Values,
-    /// Like `Tasks`, with 20 tasks on each client. Each client has a label of its own, like the processes of a job.
-    Processes,
-    /// Clients that only keep their locks, with the shortest TTL.
-    Holders,
-    /// The same, but few enough to be the smaller tenant beside `Flood`.
-    FewHolders,
-    /// Clients with one task each, on a runtime that 200 computing tasks keep busy.
-    Busy,
-    /// Clients with one task each, which queue for 8 keys.
-    Contended,
-    /// One client with 10,000 sessions, each with a label and a lock of its own. The scorecard kills it.
-    Doomed,
-    /// One more process of `Processes`, with 50,000 locks in 100 sessions. When the measurement begins, it times the
-    /// close of its client. Each session whose locks are not free then is an error.
-    Closer,
-    /// Clients that connect 5 ms apart, and then each take a lock once a second.
-    Newcomers,
-    /// The same with more clients than a node of its scenario admits.
-    Flood,
-    /// They arrive like those, but each that gets in takes one lock and keeps it.
-    Settlers,
-}
+/// Any error of a client.
+pub type Fault = Box<dyn std::error::Error + Send + Sync>;
 
-impl Role {
-    /// Returns the number of clients, each of which has its own connections.
-    pub const fn clients(self) -> usize {
-        match self {
-            Self::Light | Self::Tasks | Self::Values | Self::Doomed | Self::Closer => 1,
-            Self::Busy => 40,
-            Self::Contended => 64,
-            Self::FewHolders => 100,
-            Self::Processes | Self::Newcomers => 200,
-            Self::Flood => 500,
-            Self::Holders => 600,
-            Self::Settlers => 900,
-        }
+/// Keeps a lock, and tells whether it has been lost.
+pub type Kept = Box<dyn Fn() -> bool + Send>;
+
+/// A client of a lock service, and an owner of locks. Clones are the same owner on the same connection.
+pub trait Locker: Clone + Send + Sync + 'static {
+    /// The addresses of the service, and the credentials.
+    type Access: Clone + Send + Sync + 'static;
+    /// A lock that is held.
+    type Hold: Send;
+
+    /// Makes a client with connections of its own.
+    fn connect(
+        access: Self::Access,
+        label: String,
+    ) -> impl Future<Output = Result<Self, Fault>> + Send;
+
+    /// Waits for the lock of a key.
+    fn acquire(
+        &self,
+        key: &str,
+        value: &[u8],
+    ) -> impl Future<Output = Result<Self::Hold, Fault>> + Send;
+
+    /// Gives the lock back, and waits until the service has confirmed that.
+    fn release(&self, hold: Self::Hold) -> impl Future<Output = Result<(), Fault>> + Send;
+
+    /// Returns another owner on the same connection. The two exclude each other.
+    fn rival(&self) -> impl Future<Output = Result<Self, Fault>> + Send {
+        async { Ok(self.clone()) }
+    }
+
+    /// Waits for a lock with a session of its own, which has the crowd's TTL and is renewed from then on.
+    fn keep(
+        &self,
+        _key: String,
+        _crowd: Crowd,
+    ) -> impl Future<Output = Result<Kept, Fault>> + Send {
+        async { Err("this client cannot keep a lock".into()) }
+    }
+
+    /// Returns the number of renewals that the service has confirmed to this client.
+    fn renewals(&self) -> u64 {
+        0
+    }
+
+    /// Repeats a step that needs more than the other methods.
+    fn work(&self, task: &mut Task) -> impl Future<Output = Result<(), Fault>> + Send {
+        async { Err(task.unsupported()) }
     }
 }
 
-/// The program's argument. The environment names the cluster and the credentials.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Plan {
-    /// What to do.
-    pub role: Role,
-    /// The shortest TTL that the cluster accepts.
-    pub shortest_ttl: Duration,
-}
-
-/// What the program has seen since the measurement began.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Report {
-    /// The number of locks that were taken and released in each `SLICE`.
-    pub served: Vec<u64>,
-    /// The durations of the timed calls. An unfinished call counts with its age.
-    pub latencies: Vec<Duration>,
-    /// The number of calls that have failed.
-    pub errors: u64,
-    /// How many of the locks that it keeps throughout were lost.
-    pub lost: u64,
+/// Is the process of a crowd.
+pub fn serve<L: Locker>(access: L::Access, plan: Plan) -> Result<(), Fault> {
+    let runtime = plan.crowd.runtime()?;
+    let record = runtime.block_on(start::<L>(access, plan))?;
+    // On a thread of its own, because the runtime may be too busy to answer on time.
+    std::thread::spawn(move || {
+        let mut orders = io::stdin().lines();
+        println!();
+        orders.next();
+        record.begin();
+        orders.next();
+        println!("{}", serde_json::to_string(&record.report()).expect("it has no maps"));
+        // Dropping all tasks would take seconds.
+        std::process::exit(0)
+    });
+    runtime.block_on(std::future::pending())
 }

@@ -1,87 +1,92 @@
-//! Collects the report. Nothing counts that has happened before `begin`.
+//! What a crowd has seen. All times are those of the boot-time clock, which the processes of a machine share.
 
-#![expect(clippy::disallowed_methods, reason = "it measures real time")]
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use std::collections::BTreeMap;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+use tokio::sync::SetOnce;
 
-use leasehold::{Guard, HoldState};
-use leasehold_workload::{Report, SLICE};
+use crate::Kept;
+
+/// A turn whose timed request was answered.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Sample {
+    /// The number of the task.
+    pub task: usize,
+    /// When the turn was due.
+    pub due_ns: u64,
+    /// When the answer came.
+    pub done_ns: u64,
+}
+
+/// What has happened since the work began.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// In the order of the answers.
+    pub answered: Vec<Sample>,
+    /// When each turn was due that still has no answer.
+    pub waiting_ns: Vec<u64>,
+    /// The time and the text of each error.
+    pub failed: Vec<(u64, String)>,
+    /// How many of the kept locks were lost.
+    pub lost: u64,
+    /// The number of confirmed renewals.
+    pub renewals: u64,
+}
+
+/// Collects the report.
+#[derive(Default)]
+pub struct Record {
+    state: Mutex<State>,
+    pub(crate) began_ns: SetOnce<u64>,
+}
 
 #[derive(Default)]
-struct Record {
-    began: Option<Instant>,
-    report: Report,
-    /// When the timed calls without an answer began, by their numbers.
-    unfinished: BTreeMap<u64, Instant>,
-    last_call: u64,
-    kept: Vec<Guard>,
+pub(crate) struct State {
+    pub(crate) report: Report,
+    pub(crate) kept: Vec<Kept>,
+    /// For each task, when its unanswered turn was due, or 0.
+    pub(crate) due_ns: Vec<Arc<AtomicU64>>,
+    /// Each client's count of renewals.
+    pub(crate) renewals: Vec<Box<dyn Fn() -> u64 + Send>>,
+    renewals_before: u64,
 }
 
-fn record() -> MutexGuard<'static, Record> {
-    static RECORD: LazyLock<Mutex<Record>> = LazyLock::new(Mutex::default);
-    RECORD.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn now_ns() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
-fn is_lost(guard: &Guard) -> bool {
-    matches!(guard.state(), HoldState::Lost(_))
-}
+impl Record {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 
-/// Begins the measurement.
-pub(crate) fn begin() {
-    let mut record = record();
-    record.began = Some(Instant::now());
-    record.report = Report::default();
-    // The start of hundreds of clients at once is not what is measured.
-    record.kept.retain(|guard| !is_lost(guard));
-}
+    pub(crate) fn fail(&self, text: String) {
+        self.state().report.failed.push((now_ns(), text));
+    }
 
-pub(crate) fn has_begun() -> bool {
-    record().began.is_some()
-}
+    /// Lets the tasks begin.
+    pub fn begin(&self) {
+        self.began_ns.set(now_ns()).expect("it begins once");
+        let mut state = self.state();
+        // The start of hundreds of clients at once is not what is measured.
+        state.kept.retain(|is_lost| !is_lost());
+        state.renewals_before = state.renewals.iter().map(|count| count()).sum();
+    }
 
-/// Keeps a lock until the program ends.
-pub(crate) fn keep(guard: Guard) {
-    record().kept.push(guard);
-}
-
-/// Counts a lock that was taken and released.
-pub(crate) fn count_served() {
-    let mut record = record();
-    let Some(began) = record.began else { return };
-    let slice = began.elapsed().div_duration_f64(SLICE) as usize;
-    let served = &mut record.report.served;
-    served.resize(slice + 1, 0);
-    served[slice] += 1;
-}
-
-pub(crate) fn count_error() {
-    record().report.errors += 1;
-}
-
-/// Makes a call, and records how long it takes.
-pub(crate) async fn timed<T>(call: impl IntoFuture<Output = T>) -> T {
-    let began = Instant::now();
-    let number = {
-        let mut record = record();
-        record.last_call += 1;
-        let number = record.last_call;
-        record.unfinished.insert(number, began);
-        number
-    };
-    let result = call.await;
-    let mut record = record();
-    record.unfinished.remove(&number);
-    record.report.latencies.push(began.elapsed());
-    result
-}
-
-/// Returns what has happened since `begin`.
-pub(crate) fn report() -> Report {
-    let record = record();
-    let mut report = record.report.clone();
-    report.latencies.extend(record.unfinished.values().map(Instant::elapsed));
-    report.lost = record.kept.iter().filter(|guard| is_lost(guard)).count() as u64;
-    report
+    /// Returns what has happened since then.
+    pub fn report(&self) -> Report {
+        let mut state = self.state();
+        let due_ns = state.due_ns.iter().map(|due_ns| due_ns.load(Ordering::Relaxed));
+        let renewals: u64 = state.renewals.iter().map(|count| count()).sum();
+        Report {
+            waiting_ns: due_ns.filter(|due_ns| *due_ns != 0).collect(),
+            lost: state.kept.iter().filter(|is_lost| is_lost()).count() as u64,
+            renewals: renewals - state.renewals_before,
+            ..std::mem::take(&mut state.report)
+        }
+    }
 }

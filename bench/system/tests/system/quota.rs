@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use leasehold_bench::load::tasks::Keys;
 use leasehold_bench::load::{Client, Mode, Plan, Target};
 use leasehold_harness::bare::scaled;
 use leasehold_harness::cgroup::Group;
@@ -41,7 +40,7 @@ fn half_a_core_causes_no_election_under_load() {
                 warm_up_ms: 0,
                 run_ms: scaled(10_000, 60_000),
             };
-            let outcome = target.run(Client::Bare, plan, Keys::Distinct).expect("it runs");
+            let outcome = target.run(Client::Bare, plan).expect("it runs");
             let throttled = groups.iter().map(|group| group.throttled_periods().expect("readable"));
             let throttled: Vec<_> = throttled.collect();
             println!("{io}: {:.0} operations/s, throttled {throttled:?} times", outcome.ops_per_s);

@@ -20,10 +20,10 @@ fn the_benchmark_measures_in_memory_and_on_network_disks() {
     let table =
         Command::new(tool("bench").expect("built")).args(arguments.split(' ')).succeeds().stdout();
     let rows = table.lines().filter(|line| line.starts_with("| network, 2 ms"));
-    let writes = rows.map(|row| row.split('|').nth(6).expect("a column").trim().replace(',', ""));
+    let writes = rows.map(|row| row.split('|').nth(7).expect("a column").trim().replace(',', ""));
     let writes: Vec<f64> = writes.map(|writes| writes.parse().unwrap_or(0.0)).collect();
     assert!(
-        writes.len() == 2 && writes.iter().all(|writes| (1.0..3_000.0).contains(writes)),
+        writes.len() == 4 && writes.iter().all(|writes| (1.0..3_000.0).contains(writes)),
         "{table}"
     );
 }

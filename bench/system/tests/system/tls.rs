@@ -13,7 +13,6 @@ use std::time::Duration;
 use leasehold::blocking::{Client, Guard};
 use leasehold::error::ErrorCode;
 use leasehold::{Config, Error, HoldState};
-use leasehold_bench::failover::run_storm;
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
@@ -267,11 +266,14 @@ fn silent_connections_end_and_disturb_nobody() {
 /// `bench storm --tls` does it with thousands.
 #[test]
 fn a_crowd_keeps_its_locks_when_the_leader_dies() {
-    const CLIENTS: usize = 100;
     let _alone = process::alone();
-    let spec = Spec::default().secure().expect("keys");
-    let storm = run_storm(spec, CLIENTS).expect("a storm");
-    assert_eq!((storm.renewed.count, storm.lost), (CLIENTS as u64, 0), "{storm:?}");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let mut bench = std::process::Command::new(process::tool("bench").expect("it is built"));
+    // On a busy machine, it may miss its goal of one election.
+    let output = bench.args(["storm", "--tls", "--clients=100", "--json"]).arg(file.path()).output();
+    let results: serde_json::Value = serde_json::from_reader(file).unwrap_or_default();
+    let figure = |name: &str| results["results"][0][0]["figures"][name][0].as_f64();
+    assert_eq!((figure("renewed"), figure("lost locks")), (Some(100.0), Some(0.0)), "{output:?}");
 }
 
 /// CVE-2020-7219: strangers take all places of a node, but none that a client needs.
