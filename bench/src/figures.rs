@@ -101,7 +101,7 @@ pub(crate) const ERRORS: Figure = Figure::new("errors", Over::Sum, |run| {
 })
 .at_most(0.0);
 pub(crate) const LOST: Figure = Figure::new("lost locks", Over::Sum, |run| {
-    run.reports.iter().map(|(_, it)| it.lost as f64).sum()
+    run.reports.iter().map(|(_, it)| (it.lost + it.lost_at_start) as f64).sum()
 })
 .at_most(0.0);
 

@@ -65,6 +65,7 @@ impl Figures {
             p99_ms: summary.p99_us / 1e3,
             recovery_ms: ms(recovery(light).max(recovery(crowd))).max(close_ms),
             errors: failed.filter(|(at_ns, _)| whole_ns.contains(at_ns)).count() as f64,
+            // The start of hundreds of clients at once is not what is measured.
             lost: (light.lost + crowd.lost) as f64,
             admin_ms: ms(run.administrator.expect("it is measured")),
         }

@@ -32,6 +32,8 @@ pub struct Report {
     pub failed: Vec<(u64, String)>,
     /// How many of the kept locks were lost.
     pub lost: u64,
+    /// Those that were lost before the work began.
+    pub lost_at_start: u64,
     /// The number of confirmed renewals.
     pub renewals: u64,
 }
@@ -72,8 +74,7 @@ impl Record {
     pub fn begin(&self) {
         self.began_ns.set(now_ns()).expect("it begins once");
         let mut state = self.state();
-        // The start of hundreds of clients at once is not what is measured.
-        state.kept.retain(|is_lost| !is_lost());
+        state.report.lost_at_start = state.kept.extract_if(.., |is_lost| is_lost()).count() as u64;
         state.renewals_before = state.renewals.iter().map(|count| count()).sum();
     }
 

@@ -91,6 +91,10 @@ impl Task {
         match self.plan.crowd.step {
             Step::Lock(keys, value_len) => {
                 let keys: Vec<_> = (0..keys).map(|key| self.key(key)).collect();
+                // A client's start ends with its first lock.
+                if self.preparing.is_some() && self.number < self.plan.crowd.clients {
+                    locker.release(locker.acquire(&keys[0], &[]).await?).await?;
+                }
                 self.cycle(locker, &keys, &vec![7; value_len]).await
             }
             Step::Queue(keys) => {

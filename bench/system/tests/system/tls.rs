@@ -270,7 +270,8 @@ fn a_crowd_keeps_its_locks_when_the_leader_dies() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let mut bench = std::process::Command::new(process::tool("bench").expect("it is built"));
     // On a busy machine, it may miss its goal of one election.
-    let output = bench.args(["storm", "--tls", "--clients=100", "--json"]).arg(file.path()).output();
+    let output =
+        bench.args(["storm", "--tls", "--clients=100", "--json"]).arg(file.path()).output();
     let results: serde_json::Value = serde_json::from_reader(file).unwrap_or_default();
     let figure = |name: &str| results["results"][0][0]["figures"][name][0].as_f64();
     assert_eq!((figure("renewed"), figure("lost locks")), (Some(100.0), Some(0.0)), "{output:?}");
