@@ -48,14 +48,14 @@ pub struct Config {
 }
 
 /// The files of the `Credentials`, as far as they can be read again.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CredentialFiles {
     pub(crate) secret: Option<PathBuf>,
     pub(crate) token: Option<PathBuf>,
 }
 
 /// The files for encrypted connections, in PEM format.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsFiles {
     /// The certificates of the CAs whose nodes are accepted.
     pub(crate) ca: Option<PathBuf>,

@@ -2,21 +2,25 @@
 //!
 //! Idle workers do not help by themselves. None of them takes over the polling of sockets and timers
 //! (tokio#4730), and none may steal the task that the blocked worker has woken last. So each future of
-//! the client can move from one tokio task, its *host*, to another. A watchdog thread spawns new hosts
-//! from outside the runtime, which wakes an idle worker, and that worker then goes on polling.
+//! the client can move from one tokio task, its *host*, to another. A watchdog thread spawns an empty task
+//! from outside the runtime, which wakes an idle worker, and that worker then goes on polling. And it spawns a new
+//! host for each future that has been woken but has not run.
 //!
 //! The watchdog never polls a future itself. So a runtime that is blocked as a whole renews nothing.
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
 use leasehold_protocol::lease::scaled;
 use leasehold_protocol::limits::FAST_TTL_MS_MIN;
+use tokio::runtime::Id;
+use tokio::task::coop::has_budget_remaining;
 
 use super::Engine;
 use crate::clock::BootTime;
@@ -34,13 +38,42 @@ struct Task {
     future: Option<BoxFuture<'static, ()>>,
     /// How many hosts it has had. Only the last one polls it.
     hosts: u64,
-    waker: Option<Waker>,
+    wake_up: Arc<WakeUp>,
+    /// That of `wake_up`.
+    waker: Waker,
+}
+
+/// Passes a future's wake-ups on to its host, and remembers them.
+#[derive(Debug)]
+struct WakeUp {
+    is_pending: AtomicBool,
+    host: Mutex<Waker>,
+}
+
+impl Wake for WakeUp {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.is_pending.store(true, Ordering::Relaxed);
+        lock(&self.host).wake_by_ref();
+    }
+}
+
+/// What the watchdog sees of a `Task` without its lock.
+#[derive(Clone, Debug)]
+struct Watched {
+    task: Weak<Mutex<Task>>,
+    wake_up: Arc<WakeUp>,
 }
 
 /// The futures of one client. Their hosts own them, so they end with the runtime.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
-    all: Mutex<Vec<Weak<Mutex<Task>>>>,
+    all: Mutex<Vec<Watched>>,
+    /// The watchdog's empty task has a clone. More of them only pile up in a runtime that is blocked as a whole.
+    nudge: Arc<()>,
     watchdog: OnceLock<Thread>,
 }
 
@@ -52,10 +85,14 @@ impl Tasks {
 
     /// Returns the first host of a future.
     pub(super) fn add(&self, future: BoxFuture<'static, ()>) -> impl Future<Output = ()> + use<> {
-        let task = Arc::new(Mutex::new(Task { future: Some(future), hosts: 0, waker: None }));
+        let host_waker = Mutex::new(Waker::noop().clone());
+        let wake_up = Arc::new(WakeUp { is_pending: AtomicBool::new(true), host: host_waker });
+        let (future, waker) = (Some(future), Arc::clone(&wake_up).into());
+        let task =
+            Arc::new(Mutex::new(Task { future, hosts: 0, wake_up: Arc::clone(&wake_up), waker }));
         let mut tasks = lock(&self.all);
-        tasks.retain(|task| task.strong_count() > 0);
-        tasks.push(Arc::downgrade(&task));
+        tasks.retain(|watched| watched.task.strong_count() > 0);
+        tasks.push(Watched { task: Arc::downgrade(&task), wake_up });
         host(task)
     }
 }
@@ -74,15 +111,22 @@ fn host(task: Arc<Mutex<Task>>) -> impl Future<Output = ()> {
         if own_number.is_none() {
             task.hosts += 1;
             own_number = Some(task.hosts);
-            if let Some(former) = task.waker.replace(context.waker().clone()) {
-                former.wake();
-            }
+            let former = std::mem::replace(&mut *lock(&task.wake_up.host), context.waker().clone());
+            former.wake();
         }
         if own_number != Some(task.hosts) {
             return Poll::Ready(());
         }
-        let Some(future) = &mut task.future else { return Poll::Ready(()) };
-        future.as_mut().poll(context).map(|()| task.future = None)
+        let Task { future: Some(future), wake_up, waker, .. } = &mut *task else {
+            return Poll::Ready(());
+        };
+        wake_up.is_pending.store(false, Ordering::Relaxed);
+        let polled = future.as_mut().poll(&mut Context::from_waker(waker));
+        // Then tokio holds the wake-up back until this worker has run its other tasks, one of which may block.
+        if !has_budget_remaining() {
+            wake_up.is_pending.store(true, Ordering::Relaxed);
+        }
+        polled.map(|()| task.future = None)
     })
 }
 
@@ -126,8 +170,9 @@ fn run_watchdog() {
         }
         let engines = engines.clone();
         drop(running);
-        let idle_for =
-            engines.iter().filter_map(Weak::upgrade).map(|engine| check(&engine, &mut interval));
+        let mut nudged = Vec::new();
+        let engines = engines.iter().filter_map(Weak::upgrade);
+        let idle_for = engines.map(|engine| check(&engine, &mut interval, &mut nudged));
         let idle_for = idle_for.fold(SLEEP_MAX, Duration::min);
         // A shorter rest would add a wake-up and save none.
         if idle_for > interval {
@@ -136,20 +181,30 @@ fn run_watchdog() {
     }
 }
 
-/// Gives a client's futures new hosts, unless it is idle. Returns how long it stays idle if unused, and
-/// shortens `interval` to what it needs.
-fn check(engine: &Engine, interval: &mut Duration) -> Duration {
+/// Rescues a client's futures. Returns how long it stays idle if unused, and shortens `interval` to what it needs.
+/// `nudged` has the runtimes that have got an empty task in this round.
+fn check(engine: &Engine, interval: &mut Duration, nudged: &mut Vec<Id>) -> Duration {
     let mut inner = engine.lock();
     *interval = inner.core.scaled(CHECK_EVERY).min(*interval);
-    // Each use may have woken a task that is now stuck behind its caller.
+    inner.ports.values().for_each(|port| port.remind());
+    // Each use may be waiting for an answer that nobody polls for.
     let was_used = std::mem::take(&mut inner.was_used);
     let idle_for = if inner.ended { Duration::MAX } else { inner.wakes_at.since(BootTime::now()) };
     drop(inner);
-    if let Some(tasks) = engine.tasks.as_ref().filter(|_| was_used || idle_for.is_zero()) {
-        let mut tasks = lock(&tasks.all).clone();
-        tasks.retain(|task| task.strong_count() < HOSTS_MAX);
-        for task in tasks.iter().filter_map(Weak::upgrade) {
-            engine.runtime.spawn(host(task));
+    let Some(tasks) = &engine.tasks else { return idle_for };
+    let is_stuck = |watched: &&Watched| {
+        watched.wake_up.is_pending.load(Ordering::Relaxed)
+            && watched.task.strong_count() < HOSTS_MAX
+    };
+    let stuck: Vec<_> = lock(&tasks.all).iter().filter(is_stuck).cloned().collect();
+    for task in stuck.iter().filter_map(|watched| watched.task.upgrade()) {
+        engine.runtime.spawn(host(task));
+    }
+    if (was_used || idle_for.is_zero()) && !nudged.contains(&engine.runtime.id()) {
+        nudged.push(engine.runtime.id());
+        if Arc::strong_count(&tasks.nudge) == 1 {
+            let nudge = Arc::clone(&tasks.nudge);
+            engine.runtime.spawn(async move { drop(nudge) });
         }
     }
     idle_for

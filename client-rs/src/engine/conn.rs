@@ -1,31 +1,34 @@
 //! One connection: a task that reads and writes a socket at the same time.
 //!
-//! A reply wakes that task, so whatever it polls adds to the cost of every request. All that is rare is therefore
-//! polled only when it has woken the task itself (`when_woken`).
+//! A reply wakes that task, so whatever it polls adds to the cost of every request. It polls only its socket. What is
+//! rare comes as an `Order`, or has a task of its own.
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_dial::is_retransmitting;
 use leasehold_protocol::error::ErrorCode;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::sync::Notify;
+use tokio::io::ReadBuf;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::dial::{self, Greeted, Stream};
 use super::keyring::Keys;
-use super::write::{self, Outlet};
+use super::port::{Order, Plugged, Port};
 use super::{Engine, Inner};
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
 use crate::shield::shielded;
 
-/// Number of bytes read at a time.
-const READ_LEN: usize = 32 * 1024;
+/// Number of bytes read at a time, which is the most that a record of TLS has.
+const READ_LEN: usize = 16 * 1024;
 /// Number of bytes that the core gets at a time: about a dozen replies, so that no caller waits long.
 const FEED_LEN: usize = 1024;
 /// How long a connection outlasts a change of the keys, whose files may still be being written. The
@@ -34,26 +37,6 @@ const REPLACE_AFTER: Duration = Duration::from_millis(500);
 const REPLACE_PAUSE_MAX: Duration = Duration::from_secs(16);
 /// Time limit for the handshake with new keys. Many clients may get theirs at once.
 const REPLACE_WAIT: Duration = Duration::from_secs(10);
-
-/// The driver's handle of a connection's task.
-#[derive(Debug, Default)]
-pub(crate) struct Link {
-    pub(super) outlet: Outlet,
-    inspection: Arc<Notify>,
-    closed: Arc<Notify>,
-}
-
-impl Link {
-    /// Leaves `Output::Inspect` to the task, which owns the socket.
-    pub(super) fn inspect(&self) {
-        self.inspection.notify_one();
-    }
-
-    /// Ends the task.
-    pub(super) fn close(self) {
-        self.closed.notify_one();
-    }
-}
 
 /// A stream, which the core has not been told of yet.
 struct Opened {
@@ -65,7 +48,7 @@ struct Opened {
 }
 
 /// Why the task of a connection ends.
-enum End {
+pub(super) enum End {
     /// The core has asked for that.
     Closed,
     Failed(Failure),
@@ -79,33 +62,39 @@ pub(super) fn start(
     addr: String,
     greeted: Option<Greeted>,
 ) {
-    inner.links.insert(conn, Link::default());
-    engine.spawn(run(Arc::clone(engine), conn, addr, greeted.map(Box::new)));
+    let port = Arc::new(Port::default());
+    inner.ports.insert(conn, Arc::clone(&port));
+    engine.spawn(run(Arc::clone(engine), port, conn, addr, greeted.map(Box::new)));
 }
 
-async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Box<Greeted>>) {
-    let signals = |link: &Link| (Arc::clone(&link.closed), Arc::clone(&link.inspection));
-    let Some((closed, inspection)) = engine.lock().links.get(&conn).map(signals) else { return };
+async fn run(
+    engine: Arc<Engine>,
+    port: Arc<Port>,
+    conn: ConnId,
+    addr: String,
+    greeted: Option<Box<Greeted>>,
+) {
+    let closed = poll_fn(|context| {
+        port.listen(context);
+        if port.has(Order::Close) { Poll::Ready(()) } else { Poll::Pending }
+    });
     let opened = tokio::select! {
+        biased;
+        () = closed => Err(End::Closed),
         opened = Box::pin(open(&engine, conn, &addr, greeted)) => opened.map_err(End::Failed),
-        () = closed.notified() => Err(End::Closed),
     };
     let end = match opened {
         Ok(Opened { stream, greeting, keys }) => {
-            let socket = stream.descriptor();
-            let rare = when_woken(async {
-                tokio::select! {
-                    () = closed.notified() => {}
-                    never = inspect(&engine, &inspection, socket) => never,
-                    never = follow_keys(&engine, conn, &addr, keys) => never,
-                    never = dial::prefetch(&engine) => never,
-                }
-            });
-            tokio::select! {
-                biased;
-                () = rare => End::Closed,
-                why = serve(&engine, conn, &addr, stream, greeting) => End::Failed(why),
-            }
+            // Dropping the set ends its task.
+            let mut rare = JoinSet::new();
+            rare.spawn_on(
+                do_rare_work(Arc::clone(&engine), conn, addr.clone(), keys),
+                &engine.runtime,
+            );
+            let mut exchange = Exchange::begin(&engine, &port, conn, stream, greeting);
+            shielded(|| tracing::info!(addr, "connected"));
+            let ended = poll_fn(|context| exchange.poll(context)).await;
+            ended.unwrap_or_else(|error| End::Failed(dial::explain(&error)))
         }
         Err(end) => end,
     };
@@ -115,7 +104,7 @@ async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Bo
     };
     let refusal = engine.enter(|inner, now| {
         inner.counters.disconnects += 1;
-        inner.links.remove(&conn);
+        inner.ports.remove(&conn);
         inner.core.conn_down(now, conn, &why);
         inner.core.transport().shut_out().cloned()
     });
@@ -128,11 +117,6 @@ async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Bo
     } else {
         shielded(|| tracing::info!(addr, why = why.message, "disconnected"));
     }
-}
-
-/// Gives a future a waker of its own, so that other reasons to wake its task do not poll it.
-async fn when_woken(future: impl Future<Output = ()>) {
-    FuturesUnordered::from_iter([future]).next().await;
 }
 
 async fn open(
@@ -160,22 +144,23 @@ async fn open(
     Ok(Opened { stream, greeting: Some(greeting), keys: Some((keys, at)) })
 }
 
-/// Has a connection replaced when its keys are outdated. Never ends.
-async fn follow_keys<T>(
-    engine: &Arc<Engine>,
+/// Looks up names in advance, and has the connection replaced when its keys are outdated.
+async fn do_rare_work(
+    engine: Arc<Engine>,
     conn: ConnId,
-    addr: &str,
+    addr: String,
     keys: Option<(Arc<Keys>, SocketAddr)>,
-) -> T {
-    if let Some((keys, at)) = keys {
-        let successor = Box::pin(successor(engine, conn, at, &keys)).await;
+) {
+    let follow_keys = async {
+        let Some((keys, at)) = keys else { return };
+        let successor = Box::pin(successor(&engine, conn, at, &keys)).await;
         engine.enter(|inner, now| {
             if let Some(new) = inner.core.replace_conn(now, conn) {
-                start(engine, inner, new, addr.to_owned(), successor);
+                start(&engine, inner, new, addr, successor);
             }
         });
-    }
-    std::future::pending().await
+    };
+    tokio::join!(dial::prefetch(&engine), follow_keys);
 }
 
 /// Waits until the files have other keys, and the node accepts them. Returns the new stream; `None`
@@ -203,79 +188,92 @@ async fn successor(engine: &Engine, conn: ConnId, at: SocketAddr, old: &Keys) ->
     }
 }
 
-/// Returns why the connection has ended.
-async fn serve(
-    engine: &Arc<Engine>,
-    conn: ConnId,
-    addr: &str,
-    stream: Stream,
-    greeting: Option<Greeting>,
-) -> Failure {
-    let ended = match stream {
-        Stream::Plain(stream) => exchange(engine, conn, addr, stream.into_split(), greeting).await,
-        #[cfg(feature = "tls-no-provider")]
-        Stream::Tls(stream) => {
-            exchange(engine, conn, addr, tokio::io::split(stream), greeting).await
-        }
-    };
-    match ended {
-        Ok(()) => Failure::unreachable("the node closed the connection"),
-        Err(error) => dial::explain(&error),
-    }
+/// What the task does about the output.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writing {
+    /// Callers write for themselves, or give an order.
+    Nothing,
+    /// It has an order, and lets the tasks run that may add to the output.
+    Yielded,
+    /// It waits for room in the socket.
+    Unfinished,
 }
 
-/// Answers each `Output::Inspect` of a connection. Never ends.
-async fn inspect<T>(engine: &Arc<Engine>, requests: &Notify, socket: RawFd) -> T {
-    loop {
-        requests.notified().await;
-        if is_retransmitting(socket).unwrap_or(true) {
-            engine.enter(|inner, now| inner.core.conn_stuck(now));
-        }
-    }
+/// An open connection.
+pub(super) struct Exchange<'a> {
+    engine: &'a Arc<Engine>,
+    port: &'a Port,
+    stream: Plugged<'a>,
+    conn: ConnId,
+    socket: RawFd,
+    writing: Writing,
 }
 
-async fn exchange(
-    engine: &Arc<Engine>,
-    conn: ConnId,
-    addr: &str,
-    (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Send + 'static),
-    greeting: Option<Greeting>,
-) -> io::Result<()> {
-    engine.enter(|inner, now| {
-        inner.counters.connects += 1;
-        match greeting {
-            Some(greeting) => inner.core.conn_greeted(now, conn, greeting),
-            None => inner.core.conn_up(now, conn),
-        }
-    });
-    shielded(|| tracing::info!(addr, "connected"));
-    tokio::select! {
-        // The writer yields after each write, whereas a steady stream of replies uses up the task's budget.
-        biased;
-        ended = write::run(engine, conn, writer) => ended,
-        ended = read(engine, conn, reader) => ended,
+impl<'a> Exchange<'a> {
+    pub(super) fn begin(
+        engine: &'a Arc<Engine>,
+        port: &'a Port,
+        conn: ConnId,
+        stream: Stream,
+        greeting: Option<Greeting>,
+    ) -> Self {
+        let (socket, stream) = (stream.descriptor(), port.plug(conn, stream));
+        engine.enter(|inner, now| {
+            inner.counters.connects += 1;
+            match greeting {
+                Some(greeting) => inner.core.conn_greeted(now, conn, greeting),
+                None => inner.core.conn_up(now, conn),
+            }
+        });
+        Self { engine, port, stream, conn, socket, writing: Writing::Unfinished }
     }
-}
 
-async fn read(
-    engine: &Arc<Engine>,
-    conn: ConnId,
-    mut reader: impl AsyncRead + Unpin,
-) -> io::Result<()> {
-    let mut buffer = vec![0; READ_LEN];
-    loop {
-        let len = reader.read(&mut buffer).await?;
-        if len == 0 {
-            return Ok(());
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<End>> {
+        self.port.listen(context);
+        if self.port.has(Order::Close) {
+            return Poll::Ready(Ok(End::Closed));
         }
-        for (index, bytes) in buffer[..len].chunks(FEED_LEN).enumerate() {
-            engine.give_way();
-            engine.enter(|inner, now| {
-                if index == 0 {
-                    inner.burst.end();
-                }
-                inner.core.feed(now, conn, bytes);
-            });
+        if self.port.take(Order::Inspect) && is_retransmitting(self.socket).unwrap_or(true) {
+            self.engine.enter(|inner, now| inner.core.conn_stuck(now));
+        }
+        // First, because a steady stream of replies uses up the task's budget.
+        self.write(context)?;
+        ready!(self.poll_read(context))?;
+        Poll::Ready(Ok(End::Failed(Failure::unreachable("the node closed the connection"))))
+    }
+
+    fn write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self.writing != Writing::Nothing {
+            self.port.take(Order::Write);
+            let is_written = self.stream.poll_send(self.engine, context)?.is_ready();
+            self.writing = if is_written { Writing::Nothing } else { Writing::Unfinished };
+        } else if self.port.has(Order::Write) {
+            // A runtime with several threads runs a task that was just woken before all others.
+            let _ = pin!(yield_now()).poll(context);
+            self.writing = Writing::Yielded;
+        }
+        Ok(())
+    }
+
+    /// Is ready at the end of the stream.
+    fn poll_read(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // On the stack, which the caches keep however many connections there are.
+        let mut space = [MaybeUninit::uninit(); READ_LEN];
+        loop {
+            let mut buffer = ReadBuf::uninit(&mut space);
+            ready!(self.stream.poll_read(context, &mut buffer))?;
+            if buffer.filled().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            for (index, bytes) in buffer.filled().chunks(FEED_LEN).enumerate() {
+                self.engine.give_way();
+                self.engine.enter(|inner, now| {
+                    if index == 0 {
+                        inner.burst.end();
+                    }
+                    inner.core.feed(now, self.conn, bytes);
+                });
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -30,14 +31,33 @@ pub(super) enum Stream {
     Plain(TcpStream),
     #[cfg(feature = "tls-no-provider")]
     Tls(Box<tokio_rustls::client::TlsStream<crate::tls::Socket>>),
+    #[cfg(test)]
+    OfTest(Box<dyn Bytes>),
 }
 
+pub(super) trait Bytes: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Bytes for T {}
+
 impl Stream {
+    #[inline]
+    pub(super) fn bytes(&mut self) -> Pin<&mut dyn Bytes> {
+        Pin::new(match self {
+            Self::Plain(stream) => stream,
+            #[cfg(feature = "tls-no-provider")]
+            Self::Tls(stream) => &mut **stream,
+            #[cfg(test)]
+            Self::OfTest(stream) => &mut **stream,
+        })
+    }
+
     pub(super) fn descriptor(&self) -> RawFd {
         match self {
             Self::Plain(stream) => stream.as_raw_fd(),
             #[cfg(feature = "tls-no-provider")]
             Self::Tls(stream) => stream.get_ref().0.0.as_raw_fd(),
+            #[cfg(test)]
+            Self::OfTest(_) => -1,
         }
     }
 }
@@ -159,12 +179,7 @@ pub(super) async fn reach_with(
     keys: Arc<Keys>,
 ) -> Result<Greeted, Failure> {
     let mut stream = open(engine, conn, &keys, at).await.map_err(|error| explain(&error))?;
-    let greeting = match &mut stream {
-        Stream::Plain(stream) => greet(engine, &keys, stream).await,
-        #[cfg(feature = "tls-no-provider")]
-        Stream::Tls(stream) => greet(engine, &keys, stream).await,
-    };
-    let greeting = greeting.map_err(|error| explain(&error))?;
+    let greeting = greet(engine, &keys, stream.bytes()).await.map_err(|error| explain(&error))?;
     match greeting.failure() {
         Some(refusal) if refusal.refuses_credential() => return Err(refusal),
         Some(_) => {}
@@ -177,7 +192,7 @@ pub(super) async fn reach_with(
 async fn greet(
     engine: &Engine,
     keys: &Keys,
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    mut stream: Pin<&mut dyn Bytes>,
 ) -> io::Result<Greeting> {
     let sent_at = BootTime::now();
     let mut wire = engine.lock().core.transport().new_wire(sent_at, &keys.credentials);
@@ -197,15 +212,14 @@ async fn greet(
 }
 
 /// Looks up the names of all nodes before they are needed, because DNS may fail together with the
-/// node in use. Never ends.
-pub(super) async fn prefetch<T>(engine: &Engine) -> T {
+/// node in use.
+pub(super) async fn prefetch(engine: &Engine) {
     tokio::time::sleep(PREFETCH_AFTER).await;
     let nodes = engine.lock().core.transport().members();
     nodes
         .iter()
         .filter_map(|(_, addr)| engine.threads.name_of(addr))
         .for_each(|name| name.prefetch());
-    std::future::pending().await
 }
 
 /// Says for each endpoint why the client is not connected to it; `None` if a node is connected.

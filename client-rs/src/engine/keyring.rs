@@ -1,19 +1,21 @@
 //! The client's credentials, which follow their files.
 //!
-//! The files are read before each connection is opened, and now and then. That happens on a thread
-//! of its own, so a file system that hangs stops no renewal.
+//! The files are read before each connection is opened, and now and then (`reader`).
 //!
 //! A file that cannot be used changes nothing. But half a token looks like a whole one, and a token may
 //! arrive before the nodes know it. So the former keys stay in reserve until a node accepts the new ones.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::Engine;
+use super::blocked_worker::lock;
+use super::reader::{READ_EVERY, Reader};
 use crate::config::{Config, CredentialFiles, read_secret, read_token};
 use crate::credentials::Credentials;
 use crate::error::Error;
@@ -21,9 +23,6 @@ use crate::shield::shielded;
 use crate::threads::Threads;
 #[cfg(feature = "tls-no-provider")]
 use crate::tls::Tls;
-
-/// How often a client reads the files that identify it.
-const READ_EVERY: Duration = Duration::from_secs(2);
 
 /// What a connection is opened with.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,13 +59,18 @@ pub(super) struct Keyring {
     files: CredentialFiles,
     /// Whether there is a file to read, if only the CA's.
     has_files: bool,
-    is_identified_by_files: bool,
+    pub(super) is_identified_by_files: bool,
+    /// A process that may start no more threads must still get its new keys, so then the client's tasks read.
+    reader: Option<Reader>,
     /// How long a connection waits for the files.
     patience: Duration,
     newest: watch::Sender<Arc<Keys>>,
     reserve: Mutex<Arc<Keys>>,
-    wanted: Notify,
-    read: Notify,
+    /// Whether the reader has an order that it has not begun. Further ones would pile up while the files hang.
+    is_ordered: AtomicBool,
+    was_read: Notify,
+    /// The problems of the last reading.
+    logged: Mutex<Vec<String>>,
 }
 
 impl Keyring {
@@ -74,7 +78,7 @@ impl Keyring {
         not(feature = "tls-no-provider"),
         allow(clippy::unnecessary_wraps, reason = "TLS can fail")
     )]
-    pub(super) fn open(config: &Config) -> Result<Self, Error> {
+    pub(super) fn open(config: &Config, threads: &Threads) -> Result<Arc<Self>, Error> {
         let keys = Arc::new(Keys {
             credentials: config.credentials.clone(),
             #[cfg(feature = "tls-no-provider")]
@@ -83,16 +87,19 @@ impl Keyring {
         let files = config.credential_files.clone();
         let is_identified_by_files =
             files.token.is_some() || files.secret.is_some() || config.tls.certificate.is_some();
-        Ok(Self {
+        let has_files = is_identified_by_files || config.tls.ca.is_some();
+        Ok(Arc::new(Self {
             files,
-            has_files: is_identified_by_files || config.tls.ca.is_some(),
+            has_files,
             is_identified_by_files,
+            reader: has_files.then(|| Reader::of(config, threads)).flatten(),
             patience: config.connect_timeout / 4,
             newest: watch::Sender::new(Arc::clone(&keys)),
             reserve: Mutex::new(keys),
-            wanted: Notify::new(),
-            read: Notify::new(),
-        })
+            is_ordered: AtomicBool::new(false),
+            was_read: Notify::new(),
+            logged: Mutex::default(),
+        }))
     }
 
     /// Whether the client has neither a file nor an access token.
@@ -123,11 +130,15 @@ impl Keyring {
     }
 
     /// Has the files read, and waits for that unless it takes too long.
-    pub(super) async fn refresh(&self) {
-        if self.has_files {
-            let read = self.read.notified();
-            self.wanted.notify_one();
-            let _ = timeout(self.patience, read).await;
+    pub(super) async fn refresh(self: &Arc<Self>) {
+        if let Some(reader) = &self.reader {
+            let was_read = self.was_read.notified();
+            if !self.is_ordered.swap(true, Ordering::AcqRel) {
+                reader.order(self);
+            }
+            let _ = timeout(self.patience, was_read).await;
+        } else if self.has_files {
+            self.read();
         }
     }
 
@@ -137,42 +148,35 @@ impl Keyring {
     }
 
     fn reserve(&self) -> MutexGuard<'_, Arc<Keys>> {
-        self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.reserve)
     }
 
-    async fn read_files(&self, threads: &Threads) -> Option<(Keys, Vec<String>)> {
-        let (keys, files) = (self.newest(), self.files.clone());
-        let (sender, mut receiver) = mpsc::channel(1);
-        let read = move || drop(sender.try_send(keys.reread(&files)));
-        // A process that may start no more threads must still get its new keys.
-        if threads.spawn("leasehold-files", read.clone()).is_err() {
-            read();
-        }
-        drop(read);
-        receiver.recv().await
-    }
-}
-
-/// Reads the files whenever that is due. Never ends.
-pub(super) async fn follow_files<T>(engine: &Arc<Engine>) -> T {
-    let (keyring, mut logged) = (&engine.keyring, Vec::new());
-    loop {
-        if keyring.is_identified_by_files {
-            let _ = timeout(READ_EVERY, keyring.wanted.notified()).await;
-        } else {
-            keyring.wanted.notified().await;
-        }
-        let Some((keys, problems)) = keyring.read_files(&engine.threads).await else { continue };
+    /// Reads the files, and blocks meanwhile.
+    pub(super) fn read(&self) {
+        self.is_ordered.store(false, Ordering::Release);
+        let (keys, problems) = self.newest().reread(&self.files);
+        let logged = std::mem::replace(&mut *lock(&self.logged), problems.clone());
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             shielded(|| tracing::warn!("the client goes on with its old credentials: {problem}"));
         }
-        logged = problems;
-        if keys != *keyring.newest() {
-            let credentials = keys.credentials.clone();
-            keyring.newest.send_replace(Arc::new(keys));
-            engine.enter(|inner, now| inner.core.credentials_changed(now, credentials));
-            shielded(|| tracing::info!("the client's credentials have changed"));
+        if keys != *self.newest() {
+            self.newest.send_replace(Arc::new(keys));
         }
-        keyring.read.notify_waiters();
+        self.was_read.notify_waiters();
+    }
+}
+
+/// Tells the core whenever the files have other keys than the `known` ones. Never ends.
+pub(super) async fn follow_files<T>(engine: &Arc<Engine>, mut known: Arc<Keys>) -> T {
+    let keyring = &engine.keyring;
+    let reads_itself = keyring.reader.is_none() && keyring.is_identified_by_files;
+    loop {
+        while reads_itself && timeout(READ_EVERY, keyring.outdates(&known)).await.is_err() {
+            keyring.read();
+        }
+        keyring.outdates(&known).await;
+        known = keyring.newest();
+        engine.enter(|inner, now| inner.core.credentials_changed(now, known.credentials.clone()));
+        shielded(|| tracing::info!("the client's credentials have changed"));
     }
 }

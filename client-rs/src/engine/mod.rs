@@ -2,11 +2,11 @@
 //! thread of their own (`worker`).
 //!
 //! Every entry point locks, passes the current time and its input to the core, and then does what
-//! the core asks for: it has the output written (`write`) and delivers results to waiting callers.
+//! the core asks for: it has the output written (`port`) and delivers results to waiting callers.
 //! While the lock is held, no socket is touched and no caller is woken: a waker is the caller's
 //! code and may call the client again.
 //!
-//! Background work is two tasks per client and one per connection, on the runtime in
+//! Background work is two tasks per client and two per connection, on the runtime in
 //! which the client was made. They end when the client and everything made from it are dropped and
 //! the last requests have been handed to the sockets. Neither a blocked task stops them (`blocked_worker`), nor a
 //! crowd of callers (`crowded_runtime`).
@@ -21,10 +21,11 @@ mod conn;
 mod crowded_runtime;
 pub(crate) mod dial;
 mod keyring;
+mod port;
+mod reader;
 pub(crate) mod releases;
 pub(crate) mod signal;
 pub(crate) mod worker;
-mod write;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -35,19 +36,18 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::Reply;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::alarm::Alarm;
 use self::blocked_worker::Tasks;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
-use self::conn::Link;
 use self::crowded_runtime::Crowd;
-use self::keyring::{Keyring, follow_files};
+use self::keyring::{Keyring, Keys, follow_files};
+use self::port::{Burst, Order, Port};
 use self::releases::Releases;
 use self::signal::Signal;
 use self::worker::Worker;
-use self::write::{Burst, Outlet};
 use crate::clock::{BootTime, sleep_for};
 use crate::config::Config;
 use crate::core::watch::Item;
@@ -67,7 +67,7 @@ const GIVE_WAY: Duration = Duration::from_micros(100);
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) core: Core,
-    pub(crate) links: BTreeMap<ConnId, Link>,
+    ports: BTreeMap<ConnId, Arc<Port>>,
     burst: Burst,
     completions: Completions,
     /// Callers that wait until everything has been released, and the first failure so far.
@@ -78,8 +78,9 @@ pub(crate) struct Inner {
     ended: bool,
     /// Time at which the timer task will wake.
     wakes_at: BootTime,
-    /// The number of renewals when the timer task last chose that time.
+    /// The number of renewals when that time was chosen, and the time from which it is worth choosing again.
     renewals_seen: u64,
+    alarm_ages_at: BootTime,
     /// Whether the core was entered since the watchdog's last check, and a task may have work left.
     was_used: bool,
     /// The metrics that are counted here.
@@ -93,16 +94,14 @@ pub(crate) struct Engine {
     /// The number of threads that wait for `inner`.
     contenders: AtomicUsize,
     releases: Releases,
-    timer: Notify,
-    /// Asks `serve_other_threads` to notify `timer`.
-    timer_relay: Notify,
+    alarm: Alarm,
     runtime: Handle,
     /// Only on a multi-thread runtime.
     tasks: Option<Tasks>,
     /// Only on a current-thread runtime of the program.
     crowd: Option<Arc<Crowd>>,
     pub(crate) threads: Threads,
-    keyring: Keyring,
+    keyring: Arc<Keyring>,
     /// Set when the nodes first refuse the client's credential.
     pub(crate) refusal: watch::Sender<Option<Failure>>,
     /// If this process runs under `leasehold guard`.
@@ -124,7 +123,7 @@ impl Engine {
                 config.endpoints.clone(),
                 seed,
             ),
-            links: BTreeMap::new(),
+            ports: BTreeMap::new(),
             burst: Burst::default(),
             completions: Completions::new(),
             farewells: Vec::new(),
@@ -132,6 +131,7 @@ impl Engine {
             ended: false,
             wakes_at: BootTime(0),
             renewals_seen: 0,
+            alarm_ages_at: BootTime::NEVER,
             was_used: false,
             counters: Metrics::default(),
         };
@@ -148,13 +148,12 @@ impl Engine {
             inner: Mutex::new(inner),
             contenders: AtomicUsize::new(0),
             releases: Releases::default(),
-            timer: Notify::new(),
-            timer_relay: Notify::new(),
+            alarm,
             tasks: is_multi_thread.then(Tasks::default),
             crowd: (!is_multi_thread && worker.is_none()).then(Crowd::new),
             runtime,
+            keyring: Keyring::open(config, &threads)?,
             threads,
-            keyring: Keyring::open(config)?,
             refusal: watch::Sender::new(None),
             #[cfg(target_os = "linux")]
             reporter: Reporter::find(config),
@@ -166,10 +165,10 @@ impl Engine {
         let end = End(Arc::clone(&engine));
         let (is_running, has_ended) = oneshot::channel::<()>();
         engine.spawn(async move {
-            run_timer(end.engine(), alarm).await;
+            run_timer(end.engine()).await;
             drop(is_running);
         });
-        engine.spawn(serve_other_threads(Arc::clone(&engine), has_ended));
+        engine.spawn(serve_other_threads(Arc::clone(&engine), engine.keyring.newest(), has_ended));
         if let Err(error) = blocked_worker::watch(&engine) {
             tracing::warn!(%error, "the client has no watchdog, so a blocked task can cost locks");
         }
@@ -257,12 +256,15 @@ impl Engine {
         let done = catch_unwind(AssertUnwindSafe(|| {
             let refusals = self.releases.start(&mut inner, now);
             let result = entry(&mut inner, now);
-            let deliveries = self.pump(&mut inner, now, refusals);
-            (result, deliveries, self.pump_outputs(&mut inner, now))
+            let deliveries = inner.pump(now, refusals);
+            let has_chosen = inner.next_alarm(now).map(|at| self.alarm.choose(at)).is_some();
+            (result, deliveries, self.pump_outputs(&mut inner, now), has_chosen)
         }));
-        let (result, deliveries, outlet) = match done {
-            Ok((result, deliveries, outlet)) => (Ok(result), deliveries, outlet),
-            Err(panic) => (Err(panic), inner.break_down(), None),
+        let (result, deliveries, port, has_chosen) = match done {
+            Ok((result, deliveries, port, has_chosen)) => {
+                (Ok(result), deliveries, port, has_chosen)
+            }
+            Err(panic) => (Err(panic), inner.break_down(), None, false),
         };
         #[cfg(target_os = "linux")]
         let (reports, cluster) = (inner.core.take_lease_reports(), inner.core.cluster());
@@ -272,8 +274,11 @@ impl Engine {
             reporter.send(cluster, &reports);
         }
         // First, because the program's wakers and its log subscriber may block.
-        if let Some(outlet) = outlet {
-            outlet.write_now(self);
+        if let Some(port) = port {
+            port.write_now(self);
+        }
+        if has_chosen {
+            self.alarm.set();
         }
         deliver(deliveries);
         result.unwrap_or_else(|panic| resume_unwind(panic))
@@ -281,72 +286,37 @@ impl Engine {
 
     /// Does what the core asks of connections. Returns the one to which the caller must write after
     /// it has released the lock.
-    fn pump_outputs(self: &Arc<Self>, inner: &mut Inner, now: BootTime) -> Option<Outlet> {
+    fn pump_outputs(self: &Arc<Self>, inner: &mut Inner, now: BootTime) -> Option<Arc<Port>> {
         let mut at_once = None;
         while let Some(output) = inner.core.poll_output() {
             match output {
                 Output::Connect { conn, addr } => conn::start(self, inner, conn, addr, None),
                 Output::Write { conn } => {
-                    let Some(link) = inner.links.get(&conn) else { continue };
+                    let Some(port) = inner.ports.get(&conn) else { continue };
                     if inner.burst.is_on(now) {
-                        link.outlet.write_later();
+                        port.order(Order::Write);
                     } else {
-                        at_once = Some(link.outlet.clone());
+                        at_once = Some(Arc::clone(port));
                     }
                     inner.burst.extend(now);
                 }
                 Output::Inspect { conn } => {
-                    if let Some(link) = inner.links.get(&conn) {
-                        link.inspect();
-                    }
+                    inner.ports.get(&conn).inspect(|port| port.order(Order::Inspect));
                 }
                 Output::Close { conn } => {
-                    if let Some(link) = inner.links.remove(&conn) {
-                        link.close();
-                    }
+                    inner.ports.remove(&conn).inspect(|port| port.order(Order::Close));
                 }
             }
         }
         at_once
     }
 
-    /// Takes the core's events and its next deadline. The caller sends the deliveries after it has
-    /// released the lock.
-    fn pump(
-        &self,
-        inner: &mut Inner,
-        now: BootTime,
-        mut deliveries: Vec<Delivery>,
-    ) -> Vec<Delivery> {
-        if inner.core.events_len() > 0 {
-            inner.take_events(now, &mut deliveries);
-        }
-        if inner.ended {
-            deliveries.extend(inner.completions.fail_all(&runtime_ended()));
-        }
-        if !inner.farewells.is_empty() {
-            inner.say_farewell(&mut deliveries);
-        }
-        if let Some(next) = inner.core.deadline_before(inner.wakes_at) {
-            inner.wakes_at = next;
-            self.wake_timer();
-        } else if inner.core.renewals_total() != inner.renewals_seen {
-            // The alarm is set for a renewal that stays unanswered. Moving it while the thread is awake is
-            // cheaper than letting it ring.
-            self.wake_timer();
-        }
-        deliveries
-    }
-
-    fn wake_timer(&self) {
-        let is_far = self.crowd.as_ref().is_some_and(|crowd| !crowd.is_on_its_thread());
-        if is_far { &self.timer_relay } else { &self.timer }.notify_one();
-    }
-
     /// Called when all handles were dropped.
     pub(crate) fn say_goodbye(self: &Arc<Self>) {
-        self.enter(|inner, now| inner.ends_at = Some(now.after(GOODBYE)));
-        self.wake_timer();
+        self.enter(|inner, now| {
+            inner.ends_at = Some(now.after(GOODBYE));
+            inner.alarm_ages_at = now;
+        });
     }
 }
 
@@ -428,6 +398,63 @@ impl Inner {
         self.completions.acquires()
     }
 
+    /// Takes the core's events. The caller sends the deliveries after it has released the lock.
+    fn pump(&mut self, now: BootTime, mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
+        if self.core.events_len() > 0 {
+            self.take_events(now, &mut deliveries);
+        }
+        if self.ended {
+            deliveries.extend(self.completions.fail_all(&runtime_ended()));
+        }
+        if !self.farewells.is_empty() {
+            self.say_farewell(&mut deliveries);
+        }
+        deliveries
+    }
+
+    /// Returns a new time for the alarm, if it must ring earlier, or may well ring for nothing.
+    ///
+    /// It is mostly set for an answer that then comes in time. Moving it while the thread is awake is cheaper than
+    /// letting it ring, but doing so for each of many requests is not.
+    #[inline]
+    fn next_alarm(&mut self, now: BootTime) -> Option<BootTime> {
+        if let Some(earlier) = self.core.deadline_before(self.wakes_at) {
+            return Some(self.plan_alarm(now, earlier));
+        }
+        let is_renewed = self.core.renewals_total() != self.renewals_seen;
+        let is_outdated = is_renewed || now >= self.alarm_ages_at || self.is_over(now);
+        is_outdated.then(|| self.replan_alarm(now))
+    }
+
+    fn replan_alarm(&mut self, now: BootTime) -> BootTime {
+        if self.core.is_idle() {
+            // No request is open, so the watchdog has nothing to rescue.
+            self.was_used = false;
+        }
+        let deadline = self.core.next_deadline().unwrap_or(BootTime::NEVER);
+        self.plan_alarm(now, deadline)
+    }
+
+    /// Returns when the alarm must ring for the core's next deadline.
+    fn plan_alarm(&mut self, now: BootTime, deadline: BootTime) -> BootTime {
+        let ends_at = if self.is_over(now) { Some(now) } else { self.ends_at };
+        self.wakes_at = deadline.min(ends_at.unwrap_or(BootTime::NEVER));
+        self.renewals_seen = self.core.renewals_total();
+        let wait = self.wakes_at.since(now);
+        // A time that is due stays, until the timer task has run.
+        self.alarm_ages_at = if wait.is_zero() { BootTime::NEVER } else { now.after(wait / 4) };
+        if self.core.is_end_near() { now.after(sleep_for(wait)) } else { self.wakes_at }
+    }
+
+    /// Whether the tasks must end.
+    fn is_over(&self, now: BootTime) -> bool {
+        self.ends_at.is_some_and(|at| at <= now || self.core.is_idle())
+    }
+
+    fn close_ports(&mut self) {
+        std::mem::take(&mut self.ports).into_values().for_each(|port| port.order(Order::Close));
+    }
+
     fn take_events(&mut self, now: BootTime, deliveries: &mut Vec<Delivery>) {
         let mut log = HoldLog::default();
         deliveries.reserve(self.core.events_len());
@@ -462,8 +489,7 @@ impl Inner {
     fn break_down(&mut self) -> Vec<Delivery> {
         let failure = Core::failure();
         let lost = self.core.break_down();
-        let links = std::mem::take(&mut self.links);
-        links.into_values().for_each(Link::close);
+        self.close_ports();
         let farewells = std::mem::take(&mut self.farewells);
         let farewells = farewells.into_iter().map(|(to, _)| (to, Err(failure.clone())));
         let farewells = farewells.map(|(to, result)| Delivery::Done(to, result));
@@ -502,48 +528,32 @@ impl Drop for End {
 
 /// Does all that other threads wake a task for, until the timer task ends. A busy runtime takes such
 /// wake-ups last, and a task that waits among them does not hear its alarm.
-async fn serve_other_threads(engine: Arc<Engine>, has_ended: oneshot::Receiver<()>) {
-    let relay = async {
-        loop {
-            engine.timer_relay.notified().await;
-            engine.timer.notify_one();
-        }
-    };
+async fn serve_other_threads(
+    engine: Arc<Engine>,
+    keys: Arc<Keys>,
+    has_ended: oneshot::Receiver<()>,
+) {
     tokio::select! {
         biased;
         _ = has_ended => {}
-        () = relay => {}
         never = releases::start_left(&engine) => never,
-        never = follow_files(&engine) => never,
+        never = follow_files(&engine, keys) => never,
     }
 }
 
 /// Calls the core when something is due.
-async fn run_timer(engine: &Arc<Engine>, mut alarm: Alarm) {
+async fn run_timer(engine: &Arc<Engine>) {
+    let alarm = engine.alarm.listen().expect("the runtime takes a timer");
     loop {
-        engine.enter(|inner, now| {
-            inner.renewals_seen = inner.core.renewals_total();
+        let is_over = engine.enter(|inner, now| {
             inner.core.tick(now);
+            inner.alarm_ages_at = now;
+            inner.is_over(now)
         });
-        let next = {
-            let mut inner = engine.lock();
-            let now = BootTime::now();
-            if inner.ends_at.is_some_and(|at| at <= now || inner.core.is_idle()) {
-                let links = std::mem::take(&mut inner.links);
-                return links.into_values().for_each(Link::close);
-            }
-            inner.wakes_at = inner.core.next_deadline().unwrap_or(BootTime::NEVER);
-            if inner.core.is_idle() {
-                // This task runs and no request is open, so the watchdog has nothing to rescue.
-                inner.was_used = false;
-            }
-            let next = inner.wakes_at.min(inner.ends_at.unwrap_or(BootTime::NEVER));
-            if inner.core.is_end_near() { now.after(sleep_for(next.since(now))) } else { next }
-        };
-        tokio::select! {
-            alarm = alarm.wait_until(next) => alarm.expect("a timer can be set and read"),
-            () = engine.timer.notified() => {}
+        if is_over {
+            return engine.lock().close_ports();
         }
+        alarm.ring().await.expect("a timer can be read");
     }
 }
 

@@ -1,22 +1,25 @@
-//! Writing to a connection: at once if a request is alone, and together with others under load.
+//! What a connection's task shares with everybody else: its stream, and the orders for it.
 //!
 //! The caller of a lone request writes it itself, so that no task or thread must be woken first. A
 //! request that others are likely to follow is left to the connection's task, which first lets the
 //! tasks run that are ready. No request waits for a timer.
 //!
-//! Invariant: output is taken from the core only under the writer's lock, when all earlier output
+//! It is one allocation, because a client that sends a request now and then finds nothing in the processor's caches.
+//!
+//! Invariant: output is taken from the core only under the stream's lock, when all earlier output
 //! has been written. So the bytes stay in order, whoever writes them.
 
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use std::{io, mem};
+use std::{fmt, io, mem};
 
-use tokio::io::AsyncWrite;
-use tokio::sync::Notify;
+use futures_util::task::AtomicWaker;
+use tokio::io::ReadBuf;
 
+use super::blocked_worker::lock;
+use super::dial::Stream;
 use super::{Engine, Inner};
 use crate::clock::BootTime;
 use crate::core::ConnId;
@@ -47,34 +50,119 @@ impl Burst {
     }
 }
 
-/// The way to a connection's writer, for all but its task.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Outlet {
-    /// The task owns the writer, so that the socket is closed when the task ends.
-    writer: Weak<Mutex<Writer>>,
-    wake: Arc<Notify>,
+/// What the connection's task must do.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Order {
+    Write = 1,
+    /// See `Output::Inspect`.
+    Inspect = 2,
+    Close = 4,
 }
 
-impl Outlet {
-    /// Leaves the output to the connection's task.
-    pub(super) fn write_later(&self) {
-        self.wake.notify_one();
+/// The driver's handle of a connection.
+#[derive(Default)]
+pub(crate) struct Port {
+    /// A bit for each `Order` that is not carried out yet.
+    orders: AtomicU8,
+    task: AtomicWaker,
+    /// Only while the task exchanges bytes, so that the socket is closed when the task ends.
+    open: Mutex<Option<Open>>,
+}
+
+impl fmt::Debug for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Port").field("orders", &self.orders).finish_non_exhaustive()
+    }
+}
+
+impl Port {
+    pub(super) fn order(&self, order: Order) {
+        let was_given = self.orders.fetch_or(order as u8, Ordering::AcqRel) & order as u8 != 0;
+        if !was_given {
+            self.task.wake();
+        }
+    }
+
+    /// Wakes the task again if it may have yielded to a task that blocks their thread. It yields before it writes,
+    /// and during its handshake.
+    pub(super) fn remind(&self) {
+        if self.has(Order::Write) || self.open.try_lock().is_ok_and(|open| open.is_none()) {
+            self.task.wake();
+        }
+    }
+
+    /// Has the task woken by the next order. Call it before `has` and `take`.
+    pub(super) fn listen(&self, context: &Context<'_>) {
+        self.task.register(context.waker());
+    }
+
+    pub(super) fn has(&self, order: Order) -> bool {
+        self.orders.load(Ordering::Acquire) & order as u8 != 0
+    }
+
+    pub(super) fn take(&self, order: Order) -> bool {
+        self.has(order) && self.orders.fetch_and(!(order as u8), Ordering::AcqRel) != 0
     }
 
     /// Writes the output without waiting, and leaves to the task what remains. Never call it while
     /// the core is locked.
     pub(super) fn write_now(&self, engine: &Engine) {
-        let writer = self.writer.upgrade();
-        if !writer.is_some_and(|writer| writer.try_lock().is_ok_and(|mut it| it.try_send(engine))) {
-            self.write_later();
+        let send = |mut open: MutexGuard<'_, Option<Open>>| {
+            open.as_mut().is_some_and(|open| open.try_send(engine))
+        };
+        if !self.open.try_lock().is_ok_and(send) {
+            self.order(Order::Write);
+        }
+    }
+
+    /// Takes the stream, until the result is dropped.
+    pub(super) fn plug(&self, conn: ConnId, stream: Stream) -> Plugged<'_> {
+        *lock(&self.open) =
+            Some(Open { conn, stream, bytes: Vec::new(), written: 0, last: Poll::Pending });
+        Plugged(self)
+    }
+}
+
+/// The task's access to the stream.
+pub(super) struct Plugged<'a>(&'a Port);
+
+impl Plugged<'_> {
+    fn with<T>(&self, work: impl FnOnce(&mut Open) -> T) -> T {
+        work(lock(&self.0.open).as_mut().expect("it is plugged"))
+    }
+
+    /// Is ready when all output has been written.
+    pub(super) fn poll_send(
+        &self,
+        engine: &Engine,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.with(|open| open.poll_send(engine, context))
+    }
+
+    pub(super) fn poll_read(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.with(|open| open.stream.bytes().poll_read(context, buffer))
+    }
+}
+
+impl Drop for Plugged<'_> {
+    fn drop(&mut self) {
+        let open = lock(&self.0.open).take();
+        // A child of `fork` may keep the descriptor open.
+        if let Some(Open { stream: mut stream @ Stream::Plain(_), .. }) = open {
+            let _ = stream.bytes().poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
     }
 }
 
-/// The sending half of a stream.
-struct Writer {
+/// A stream, and the output that is on its way there.
+struct Open {
     conn: ConnId,
-    stream: Pin<Box<dyn AsyncWrite + Send>>,
+    stream: Stream,
     bytes: Vec<u8>,
     written: usize,
     /// How the last attempt to send has ended. Unless it succeeded, only the task continues: the
@@ -82,7 +170,7 @@ struct Writer {
     last: Poll<io::Result<()>>,
 }
 
-impl Writer {
+impl Open {
     /// Sends for a caller. Returns whether everything was written.
     fn try_send(&mut self, engine: &Engine) -> bool {
         if matches!(self.last, Poll::Ready(Ok(()))) {
@@ -116,75 +204,61 @@ impl Writer {
 
     fn poll_bytes(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.bytes.len() {
-            match ready!(self.stream.as_mut().poll_write(context, &self.bytes[self.written..]))? {
+            match ready!(self.stream.bytes().poll_write(context, &self.bytes[self.written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 len => self.written += len,
             }
         }
         // TLS keeps what the socket did not take.
-        self.stream.as_mut().poll_flush(context)
-    }
-}
-
-/// Writes a connection's output until that fails.
-pub(super) async fn run(
-    engine: &Engine,
-    conn: ConnId,
-    stream: impl AsyncWrite + Send + 'static,
-) -> io::Result<()> {
-    let (stream, bytes) = (Box::pin(stream), Vec::new());
-    let writer = Writer { conn, stream, bytes, written: 0, last: Poll::Pending };
-    let writer = Arc::new(Mutex::new(writer));
-    let wake = engine.lock().links.get_mut(&conn).map(|link| {
-        link.outlet.writer = Arc::downgrade(&writer);
-        Arc::clone(&link.outlet.wake)
-    });
-    let Some(wake) = wake else { return Ok(()) };
-    let lock = || writer.lock().unwrap_or_else(PoisonError::into_inner);
-    loop {
-        poll_fn(|context| lock().poll_send(engine, context)).await?;
-        wake.notified().await;
-        // A runtime with several threads runs a task that was just woken before all others.
-        tokio::task::yield_now().await;
+        self.stream.bytes().poll_flush(context)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+    use std::pin::Pin;
+    use std::sync::Arc;
+
     use leasehold_fake::Authority;
     use leasehold_protocol::frame::Decoder;
     use leasehold_protocol::ids::RequestId;
     use leasehold_protocol::limits::CLIENT_BODY_MAX;
     use leasehold_protocol::reply::Reply;
     use leasehold_protocol::request::Request;
-    use tokio::io::{AsyncReadExt, DuplexStream};
+    use tokio::io::{AsyncReadExt, AsyncWrite, DuplexStream};
 
     use super::*;
     use crate::config::Config;
     use crate::core::{CallRequest, Output};
-    use crate::engine::conn::Link;
+    use crate::engine::conn::Exchange;
 
     const ADDR: &str = "127.0.0.1:1";
     const PING: CallRequest =
         CallRequest { shard: None, request: Request::Ping, timeout: Duration::from_mins(1) };
 
     /// Returns an engine with a connection that writes to `stream`: a hello and a ping so far.
-    fn connected(stream: impl AsyncWrite + Send + 'static) -> Arc<Engine> {
+    fn connected(stream: impl AsyncWrite + Send + Unpin + 'static) -> Arc<Engine> {
         let config = Config::new(ADDR).expect("valid").attempt_timeout(Duration::from_mins(1));
         let engine = Engine::start(&config, 1, None).expect("a timer");
         let mut hello = Vec::new();
         let reply = Reply::Hello(Authority::new(vec![ADDR.to_owned()]).hello(1));
         reply.encode_frame(RequestId(1), &mut hello).expect("it fits");
+        let port = Arc::new(Port::default());
         let conn = engine.enter(|inner, now| {
             inner.core.call(now, PING).expect("room");
             let Some(Output::Connect { conn, .. }) = inner.core.poll_output() else { panic!() };
-            inner.links.insert(conn, Link::default());
-            inner.core.conn_up(now, conn);
-            inner.core.feed(now, conn, &hello);
+            inner.ports.insert(conn, Arc::clone(&port));
             conn
         });
         let served = Arc::clone(&engine);
-        tokio::spawn(async move { run(&served, conn, stream).await });
+        tokio::spawn(async move {
+            let (silence, _open) = tokio::io::duplex(1);
+            let stream = Stream::OfTest(Box::new(tokio::io::join(silence, stream)));
+            let mut exchange = Exchange::begin(&served, &port, conn, stream, None);
+            served.enter(|inner, now| inner.core.feed(now, conn, &hello));
+            let _ = poll_fn(|context| exchange.poll(context)).await;
+        });
         engine
     }
 
