@@ -1,11 +1,12 @@
 //! A client that does little needs few connections.
 
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Revision, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Freshness, GetRequest, Request};
 
-use super::super::{SessionId, Wait};
+use super::super::{SessionId, StreamState, Wait};
 use super::rig::*;
 
 /// Connects a client that knows its cluster's name, and returns how long that took.
@@ -40,6 +41,11 @@ fn settled(leader: u64) -> (Rig, SessionId) {
     (rig, session)
 }
 
+fn get() -> Request {
+    let (key, freshness) = (b"k".to_vec(), Freshness::Linearizable);
+    Request::Get(GetRequest { key, freshness, holders_after: LeaseId(0), timeout_ms: 0 })
+}
+
 fn conns_to(rig: &Rig, node: u64) -> usize {
     rig.conns.values().filter(|addr| **addr == format!("n{node}:1")).count()
 }
@@ -66,22 +72,74 @@ fn a_backlog_opens_the_second_lane_before_a_renewal_needs_it() {
 #[test]
 fn so_does_a_read_because_its_answer_may_be_large() {
     let (mut rig, _) = settled(1);
-    let (key, freshness) = (b"k".to_vec(), Freshness::Linearizable);
-    let get = GetRequest { key, freshness, holders_after: LeaseId(0), timeout_ms: 0 };
-    rig.call(Some(SHARD), Request::Get(get), ms(1_000));
+    rig.call(Some(SHARD), get(), ms(1_000));
     rig.turn();
     assert_eq!(conns_to(&rig, 1), 2);
 }
 
 #[test]
-fn dead_endpoints_delay_its_start_only_briefly() {
+fn a_dead_endpoint_delays_its_start_only_briefly() {
     for (state, limit) in [(Node::Down, ms(20)), (Node::Black, ms(65))] {
-        for alive in 1..=3 {
+        for dead in 1..=3 {
             let mut rig = Rig::unconnected();
-            rig.all_nodes(state);
-            rig.nodes.insert(format!("n{alive}:1"), Node::Up(alive));
+            rig.nodes.insert(format!("n{dead}:1"), state);
             let took = connect(&mut rig);
             assert!(took <= limit, "{took:?}");
         }
     }
+}
+
+#[test]
+fn a_slow_handshake_causes_no_further_one_at_first() {
+    let mut rig = Rig::unconnected();
+    rig.all_nodes(Node::Black);
+    rig.core.expect_cluster("ours");
+    rig.core.connect(rig.now).expect("room");
+    rig.turn();
+    let conn = *rig.conns.keys().next().expect("it has dialled");
+    rig.core.conn_reached(conn, StreamState::Encrypting);
+    (0..200).for_each(|_| rig.advance(ms(1)));
+    assert_eq!(rig.connects.len(), 1);
+}
+
+#[test]
+fn a_short_command_that_reads_needs_one_connection_and_its_spare_goes_to_the_leader() {
+    for leader in 1..=3 {
+        let mut rig = Rig::unconnected();
+        rig.leader = leader;
+        connect(&mut rig);
+        rig.call(Some(SHARD), get(), ms(1_000));
+        rig.turn();
+        assert!(rig.find(|request| matches!(request, Request::Get(_))).is_some());
+        assert_eq!(rig.connects.len(), 1);
+
+        let mut rig = Rig::unconnected();
+        rig.leader = leader;
+        connect(&mut rig);
+        rig.advance(ms(1_000));
+        assert_eq!((rig.conns.len(), conns_to(&rig, leader)), (2, 1));
+    }
+}
+
+#[test]
+fn after_changes_of_the_leader_it_returns_to_two_connections() {
+    let (mut rig, _) = settled(1);
+    let wait = |rig: &mut Rig, seconds| {
+        for _ in 0..100 * seconds {
+            rig.advance(ms(10));
+            rig.renew_all(1);
+        }
+    };
+    let unconnected = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");
+    while rig.renewals() == 0 {
+        rig.advance(ms(10));
+    }
+    let renewal = rig.take_renew();
+    rig.leader = unconnected;
+    rig.error(&renewal, ErrorCode::NOT_LEADER, unconnected);
+    // The former leader forwards this one, and meanwhile the client connects to the new one.
+    wait(&mut rig, 15);
+    assert_eq!((rig.connects.len(), conns_to(&rig, unconnected)), (3, 1));
+    wait(&mut rig, 60);
+    assert_eq!((rig.connects.len(), rig.conns.len(), conns_to(&rig, unconnected)), (3, 2, 1));
 }

@@ -17,7 +17,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ClusterId;
 use leasehold_protocol::reply::{RESTORED, Reply, ServerHello};
 
-use super::conn::Lane;
+use super::conn::{Lane, StreamState};
 use super::exchange::State;
 use super::{ConnId, Event, ExchangeId, Greeting, Successor, Timer, Transport};
 use crate::error::Failure;
@@ -46,7 +46,8 @@ impl<T> Transport<T> {
 
     /// Connects to every endpoint. The exchange of this ping fails if they belong to several clusters.
     ///
-    /// If the cluster is named, the one endpoint that has the ping is enough. The others are asked only if that is late.
+    /// If the cluster is named, the one endpoint that has the ping is enough. A further one is asked only if its host
+    /// is silent. A slow handshake mostly means that many clients start at once, and more handshakes would add to that.
     pub(crate) fn ask_all_endpoints(&mut self, ping: ExchangeId) {
         if !self.exchanges.contains(ping) {
             return;
@@ -54,12 +55,8 @@ impl<T> Transport<T> {
         self.connecting = Some(Connecting { ping, answered: false });
         if self.expected.is_some() {
             self.timers.set(Timer::Connecting, self.now.after(self.detector.rtt.hedge_delay()));
-        } else {
-            self.connect_to_all();
+            return;
         }
-    }
-
-    fn connect_to_all(&mut self) {
         for target in self.nodes.targets() {
             if self.detector.connects_from(target) <= self.now {
                 self.connect_to(target, Lane::Bulk);
@@ -99,10 +96,13 @@ impl<T> Transport<T> {
 
     /// The time for the first endpoint is over, or that for the others.
     pub(super) fn connecting_due(&mut self) {
-        if matches!(self.connecting, Some(Connecting { answered: false, .. })) {
-            self.connect_to_all();
-        } else {
+        if !matches!(self.connecting, Some(Connecting { answered: false, .. })) {
             self.stop_awaiting_others();
+            return;
+        }
+        let silent = self.conns.all().find(|conn| conn.stream == StreamState::Dialing);
+        if let Some(target) = silent.map(|conn| conn.target) {
+            self.signal(|detector, context| detector.needs_further_node(context, target));
         }
     }
 

@@ -8,7 +8,7 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
 use super::conn::{InFlight, Lane};
-use super::detector::Service;
+use super::detector::{Service, Standing};
 use super::exchange::{Class, Exchange, State};
 use super::nodes::Target;
 use super::route::{Choice, Route};
@@ -152,6 +152,9 @@ impl<T> Transport<T> {
             self.finish_soon(id, Err(refusal.clone()));
             return None;
         }
+        if let Some(only) = self.only_conn_for(exchange) {
+            return Some(only);
+        }
         let route = self.route(exchange);
         let Route { service, lane, .. } = route;
         // Any connected node passes a request on to the leader. So a keepalive does not wait for a
@@ -175,6 +178,20 @@ impl<T> Transport<T> {
             }
         }
         None
+    }
+
+    /// Returns the client's only connection, if a read can use it until the spare one is opened. So a short command
+    /// shakes hands only once. An acquire goes to the leader, which would be the first to know of its grant.
+    fn only_conn_for(&self, exchange: &Exchange<T>) -> Option<ConnId> {
+        let mut conns = self.conns.all();
+        let only = conns.next().filter(|_| conns.next().is_none())?;
+        let is_new_read =
+            matches!(exchange.class, Class::Call | Class::Idempotent) && exchange.attempts == 0;
+        let is_usable = only.is_ready
+            && only.lane == Lane::Bulk
+            && !only.has_backlog()
+            && self.standing_at(only.id, exchange.service()) == Standing::Healthy;
+        (is_new_read && is_usable && self.detector.plans_spare()).then_some(only.id)
     }
 
     /// Tells the detector if a request takes `used` only for lack of a better connection. Returns `used`.

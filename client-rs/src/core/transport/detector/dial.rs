@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Action, Context, Detector, Standing};
 use crate::clock::BootTime;
-use crate::core::transport::conn::Lane;
+use crate::core::transport::conn::{Conn, Lane};
 use crate::core::transport::nodes::Target;
 
 /// How long a client keeps only one connected node. This spares the nodes a second connection from
@@ -111,7 +111,24 @@ impl Detector {
         self.spare_at = self.spare_at.min(at);
     }
 
-    /// Connects to a second member if exactly one is connected.
+    /// Whether `spare_due` is still to come.
+    pub(in crate::core::transport) fn plans_spare(&self) -> bool {
+        self.spare_at != BootTime::NEVER
+    }
+
+    /// Whether nothing uses a connection, and the client keeps two nodes without it.
+    pub(super) fn is_surplus(&self, context: &Context<'_>, conn: &Conn) -> bool {
+        let Context { nodes, conns, .. } = *context;
+        let others = self
+            .alternatives(nodes, conn.target)
+            .filter_map(|target| conns.ready(target).and(nodes.node(target)));
+        let first = others.clone().next();
+        let has_two_others = others.into_iter().any(|node| Some(node) != first);
+        let is_unused = conn.is_idle() && !nodes.leads_any(conn.target) && self.searches.is_empty();
+        is_unused && has_two_others
+    }
+
+    /// Connects to a second member if exactly one is connected: to a leader, which the next request would need anyway.
     pub(super) fn spare_due(&mut self, context: &mut Context<'_>) {
         let Context { nodes, conns, now, .. } = *context;
         self.spare_at = BootTime::NEVER;
@@ -123,6 +140,9 @@ impl Detector {
         }
         let earliest = others.iter().map(|target| self.connects_from(*target)).min();
         others.retain(|target| self.connects_from(*target) <= now);
+        if others.iter().any(|target| nodes.leads_any(*target)) {
+            others.retain(|target| nodes.leads_any(*target));
+        }
         match others.get(context.rng.below(others.len() as u64) as usize) {
             Some(&target) => {
                 self.actions.push_back(Action::Connect { target, lane: Lane::Control });

@@ -15,6 +15,7 @@
 //! | it refuses the handshake for good, or is no member | *excluded* | ask it last, and never probe it | |
 //! | a keepalive fails repeatedly | | connect to a further node | `dial` |
 //! | only one node is connected | | open a spare connection, unless there is a storm | |
+//! | a third node's connection is so idle that it needs a ping | | close it, unless that node leads | |
 //! | a request had to take a detour, or a connection that two lanes share has bulk traffic | | open the missing connection, unless there is a storm | |
 //! | a keepalive has a third of its TTL left, and has not reached its host | | connect anew to each silent node in turn, ever more often | `urgent_renewals` |
 //!

@@ -86,6 +86,10 @@ impl Detector {
             _ if conn.role == Role::Overflow && conn.is_idle() => {
                 Action::Close { conn: id, why: "no longer needed" }
             }
+            // Its timer runs only for the protocol's ping, so it has been unused for long.
+            _ if conn.in_flight.is_empty() && self.is_surplus(context, conn) => {
+                Action::Close { conn: id, why: "no longer needed" }
+            }
             _ if conn.in_flight.is_empty() => return,
             Some(silence) if silence >= self.timing.attempt => {
                 Action::Close { conn: id, why: "the connection is silent" }
