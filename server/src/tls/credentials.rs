@@ -11,7 +11,7 @@ use std::sync::Arc;
 use leasehold_input::{file, pem};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -124,7 +124,7 @@ impl Credentials {
         cluster: &str,
         policy: &Current<Revocations>,
     ) -> Result<Self, Vec<CredentialsError>> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = Arc::new(super::remembered::provider());
         // The first random bytes of a process can take 0.1 s, which no handshake should wait for.
         provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
         let mut problems = Problems(Vec::new());

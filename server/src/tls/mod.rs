@@ -16,6 +16,7 @@ mod credentials;
 mod follow;
 mod net;
 mod presented;
+mod remembered;
 mod replaced;
 mod revoked;
 mod signature;
