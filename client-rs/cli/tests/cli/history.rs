@@ -59,7 +59,7 @@ fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
     real.0.kill(leader).unwrap();
 
     let history = real.json(&["history", key, "--since", "10m"]);
-    assert_eq!(column(&history, "label"), ["sleeper"], "the successor is forgotten");
+    assert_eq!(column(&history, "label"), ["sleeper"], "the successor is forgotten: {history}");
     let loss = &history["holds"][0];
     assert!(history["complete_since_ms"].as_u64() > loss["ended_ms"].as_u64(), "{history}");
     assert!(history["losses_since_ms"].as_u64() < loss["ended_ms"].as_u64(), "{history}");
