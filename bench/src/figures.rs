@@ -32,6 +32,7 @@ pub(crate) enum Over {
     /// The median, with the lowest and the highest.
     Range,
     Sum,
+    Lowest,
     Worst,
 }
 
@@ -58,6 +59,7 @@ impl Figure {
         Self::spread(rounds).map_or(f64::NAN, |spread| match self.over_rounds {
             Over::Median | Over::Range => spread.median,
             Over::Sum => rounds.iter().filter(|value| !value.is_nan()).sum(),
+            Over::Lowest => spread.min,
             Over::Worst => spread.max,
         })
     }
@@ -170,7 +172,7 @@ impl Run {
     }
 
     /// Returns the first crowd's operations in the steady part.
-    fn operations(&self) -> f64 {
+    pub(crate) fn operations(&self) -> f64 {
         let of_crowd =
             || answers(self.first(), &self.steady_ns) * self.case.crowds[0].1.step.operations();
         self.own.as_ref().map_or_else(of_crowd, |outcome| outcome.operations as f64)

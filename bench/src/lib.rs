@@ -6,9 +6,9 @@
 
 mod apart;
 mod charts;
-pub mod costs;
 mod event;
 mod figures;
+pub mod instructions;
 #[cfg(feature = "peers")]
 pub mod interfaces;
 /// Times every feature through every interface, in a build with the feature `peers`.

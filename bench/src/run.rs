@@ -29,7 +29,7 @@ use crate::usage::{self, Totals};
 /// A new cluster or client has opened all its connections within this time.
 pub(crate) const SETTLING: Duration = Duration::from_millis(1_200);
 /// A node's metrics show an event within this time.
-const METRICS_AGE: Duration = Duration::from_millis(300);
+pub(crate) const METRICS_AGE: Duration = Duration::from_millis(400);
 /// An administrator who gets no answer counts with this time.
 const ADMIN_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -102,6 +102,7 @@ impl Role {
 pub(crate) enum Meter {
     Idle,
     SystemCalls,
+    Metrics,
     Stalls,
     Elections,
     Expiries,
@@ -215,8 +216,23 @@ fn used_during<T>(
     nodes.rotate_left(stage.leader_index);
     let count = |pids| meters.contains(&Meter::SystemCalls).then(|| SystemCalls::of(pids).ok())?;
     let calls = [count(&nodes), count(clients)];
-    let (before, result) = (Totals::of(clients, &nodes, &calls)?, period());
-    Ok((Totals::of(clients, &nodes, &calls)? - before, result))
+    let metric =
+        |name, label| meters.contains(&Meter::Metrics).then(|| stage.nodes.metric(name, label))?;
+    let total = |side: usize| Some(calls[side].as_ref()?.total().ok()? as f64);
+    let totals = || {
+        let counts = [
+            usage::tcp_segments(),
+            total(0),
+            total(1),
+            metric("leasehold_allocations_total", ""),
+            metric("leasehold_wal_bytes_total", ""),
+            metric("leasehold_network_bytes_total", "received"),
+            metric("leasehold_network_bytes_total", "sent"),
+        ];
+        Totals::of(clients, &nodes, counts)
+    };
+    let (before, result) = (totals()?, period());
+    Ok((totals()? - before, result))
 }
 
 impl Run {

@@ -34,11 +34,6 @@ impl Latencies {
         self.0.saturating_record(nanos.max(1));
     }
 
-    /// Adds all latencies of `other`.
-    pub fn add(&mut self, other: &Self) {
-        self.0.add(&other.0).expect("both have the same bounds");
-    }
-
     /// Number of latencies.
     pub fn len(&self) -> u64 {
         self.0.len()

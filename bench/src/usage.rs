@@ -12,8 +12,6 @@ use std::path::Path;
 use leasehold_harness::clock::now_ns;
 use serde::{Deserialize, Serialize};
 
-use crate::syscalls::SystemCalls;
-
 /// The unit of processor times in `/proc`: 10 ms on all processors for which Leasehold is built.
 const TICK_NS: u64 = 10_000_000;
 
@@ -115,32 +113,43 @@ impl Sub for Used {
     }
 }
 
+/// What a run counts besides the use of processors.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Count {
+    /// TCP segments of the whole host, including bare acknowledgements and retransmissions.
+    Packets,
+    NodeCalls,
+    ClientCalls,
+    NodeAllocations,
+    /// Bytes of all nodes.
+    Logged,
+    Received,
+    Sent,
+}
+
 /// All counts of a run at one moment, or their differences between two moments.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) seconds: f64,
     pub(crate) used: Used,
-    /// TCP segments of the whole host, including bare acknowledgements and retransmissions.
-    pub(crate) packets: f64,
-    /// The system calls of the nodes and of the clients; NaN if they are not counted.
-    pub(crate) calls: [f64; 2],
+    /// By `Count`.
+    pub(crate) counts: [Option<f64>; 7],
 }
 
 impl Totals {
-    pub(crate) fn of(
-        clients: &[u32],
-        nodes: &[u32],
-        calls: &[Option<SystemCalls>; 2],
-    ) -> io::Result<Self> {
+    pub(crate) fn of(clients: &[u32], nodes: &[u32], counts: [Option<f64>; 7]) -> io::Result<Self> {
         let client = clients.iter().copied().map(Usage::of).sum::<io::Result<_>>()?;
-        let count = |calls: &Option<SystemCalls>| Some(calls.as_ref()?.total().ok()? as f64);
-        Ok(Self {
-            seconds: now_ns() as f64 / 1e9,
-            used: Used { client, ..Used::own(nodes)? },
-            packets: tcp_segments(&fs::read_to_string("/proc/thread-self/net/snmp")?)
-                .unwrap_or(f64::NAN),
-            calls: calls.each_ref().map(|calls| count(calls).unwrap_or(f64::NAN)),
-        })
+        let used = Used { client, ..Used::own(nodes)? };
+        Ok(Self { seconds: now_ns() as f64 / 1e9, used, counts })
+    }
+
+    /// Returns NaN if it was not counted.
+    pub(crate) fn count(&self, count: Count) -> f64 {
+        self.counts[count as usize].unwrap_or(f64::NAN)
+    }
+
+    pub(crate) fn node_waits(&self) -> f64 {
+        self.used.nodes.iter().map(|node| node.waits as f64).sum()
     }
 
     /// Returns the processor time of all nodes, in microseconds.
@@ -153,14 +162,15 @@ impl Sub for Totals {
     type Output = Self;
 
     fn sub(self, earlier: Self) -> Self {
-        let (seconds, packets) = (self.seconds - earlier.seconds, self.packets - earlier.packets);
-        let calls = [0, 1].map(|side| self.calls[side] - earlier.calls[side]);
-        Self { seconds, used: self.used - earlier.used, packets, calls }
+        let counts =
+            std::array::from_fn(|index| Some(self.counts[index]? - earlier.counts[index]?));
+        Self { seconds: self.seconds - earlier.seconds, used: self.used - earlier.used, counts }
     }
 }
 
 /// On loopback, every segment that is sent is also received.
-fn tcp_segments(snmp: &str) -> Option<f64> {
+pub(crate) fn tcp_segments() -> Option<f64> {
+    let snmp = fs::read_to_string("/proc/thread-self/net/snmp").ok()?;
     let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp:"));
     let (names, values) = lines.next().zip(lines.next())?;
     names.split(' ').zip(values.split(' ')).find(|(name, _)| *name == "InSegs")?.1.parse().ok()

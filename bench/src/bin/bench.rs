@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, value_parser};
-use leasehold_bench::costs::instructions::{self, Unit};
+use leasehold_bench::instructions::{self, Unit};
 use leasehold_bench::page::Place;
 use leasehold_bench::presets::{self, crash, failures, fleet, holders, loads, neighbours, train};
 use leasehold_bench::report::Report;
@@ -200,7 +200,7 @@ fn measure(command: &Command, rounds: &Rounds, report: &mut Report) -> io::Resul
             "this build has no clients of other systems: use `make interfaces`",
         )),
         Command::Scorecard(options) => scorecard::run(options, rounds.count, report),
-        Command::Costs { instructions: None, .. } => presets::costs(rounds, report),
+        Command::Costs { instructions: None, .. } => presets::costs::run(rounds, report),
         Command::Costs { instructions: Some(dir), misses } => instructions::check(
             if *misses { Unit::Misses } else { Unit::Instructions },
             dir,

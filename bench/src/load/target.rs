@@ -12,10 +12,8 @@ use super::{Outcome, Plan, c, library, run_bare};
 /// The client that sends a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// The Rust library in an ordinary `#[tokio::main]` program, with a task for each cycle. Closed loops only.
+    /// The Rust library in this process, on one thread. Closed loops only.
     Library,
-    /// The same on a runtime of one thread.
-    OneThread,
     /// The C library, with a thread for each cycle. Closed loops only.
     C,
     /// The C library, with one event loop for all cycles. Closed loops only.
@@ -55,8 +53,7 @@ impl Target {
     /// Runs a plan.
     pub fn run(&self, client: Client, plan: Plan) -> io::Result<Outcome> {
         match client {
-            Client::Library => library::run(&self.config, &self.nodes, plan, false),
-            Client::OneThread => library::run(&self.config, &self.nodes, plan, true),
+            Client::Library => library::run(&self.config, plan),
             Client::C => c::run(self, plan, "threads"),
             Client::CEvents => c::run(self, plan, "events"),
             Client::Bare => run_bare(self.leader, plan, &self.nodes),

@@ -7,7 +7,6 @@ use clap::value_parser;
 use leasehold_workload::{Crowd, Step};
 
 use super::{BESIDE_ETCD, WARM_UP};
-use crate::costs::limits::TOLERANCE;
 use crate::figures::{ELECTIONS, Figure, LOST, Over, P50, P99, WORST};
 use crate::page::thousands;
 use crate::report::Report;
@@ -15,7 +14,7 @@ use crate::rounds::{Experiment, Rounds};
 use crate::run::{Case, Meter, Role, Run, SETTLING};
 use crate::stage::Setting;
 use crate::systems::System;
-use crate::usage::Totals;
+use crate::usage::{Count, Totals};
 
 /// The shortest TTLs that etcd and Leasehold grant with their default settings.
 const ETCD_TTL_MIN: Duration = Duration::from_secs(2);
@@ -38,7 +37,7 @@ pub(super) fn independent(holders: usize, ttl: Duration) -> Crowd {
 }
 
 /// Returns what a renewal adds to a count of the idle cluster.
-fn per_renewal(run: &Run, count: fn(&Totals) -> f64) -> f64 {
+pub(super) fn per_renewal(run: &Run, count: fn(&Totals) -> f64) -> f64 {
     let per_s = |totals: &Totals| count(totals) / totals.seconds;
     (per_s(&run.steady) - per_s(&run.idle)) * run.steady.seconds / run.first().renewals as f64
 }
@@ -49,8 +48,8 @@ const NODES: Figure =
 const CLIENT: Figure = Figure::new("client, µs", Over::Range, |run| {
     per_renewal(run, |it| it.used.client.cpu_ns() as f64 / 1e3)
 });
-const PACKETS: Figure =
-    Figure::new("packets", Over::Median, |run| per_renewal(run, |it| it.packets));
+pub(super) const PACKETS: Figure =
+    Figure::new("packets", Over::Median, |run| per_renewal(run, |it| it.count(Count::Packets)));
 const LEADER: Figure = Figure::new("leader, % of a core", Over::Median, |run| {
     run.steady.used.cpu_ns()[0] as f64 / 1e7 / run.steady.seconds
 });
@@ -66,7 +65,7 @@ pub struct Renewals {
     ttls: Vec<u64>,
 }
 
-fn renewals(holders: u32, ttl_ms: u64, steady: Duration) -> Case {
+pub(super) fn renewals(holders: u32, ttl_ms: u64, steady: Duration) -> Case {
     let ttl = Duration::from_millis(ttl_ms);
     let crowd = Crowd {
         spread: (ttl / 3).max(Duration::from_secs(2)),
@@ -97,24 +96,6 @@ impl Renewals {
         let figures = &[NODES, CLIENT, PACKETS, LEADER, Figure { goal: None, ..LOST }];
         rounds.run(&Experiment { cases, figures, systems: BESIDE_ETCD, rounds: 3 })?.report(report)
     }
-}
-
-pub(super) fn renewal_costs(rounds: &Rounds, report: &mut Report) -> io::Result<()> {
-    let mut figures =
-        vec![PACKETS.at_most(4.0 * TOLERANCE).needs(&[Meter::Idle, Meter::SystemCalls])];
-    if crate::syscalls::SystemCalls::of(&[std::process::id()]).is_ok() {
-        let nodes = |run: &Run| per_renewal(run, |it| it.calls[0]);
-        let client = |run: &Run| per_renewal(run, |it| it.calls[1]);
-        figures
-            .push(Figure::new("nodes' system calls", Over::Median, nodes).at_most(3.0 * TOLERANCE));
-        figures.push(
-            Figure::new("client's system calls", Over::Median, client).at_most(6.0 * TOLERANCE),
-        );
-    }
-    let cases = vec![renewals(300, 1_000, Duration::from_secs(3))];
-    rounds
-        .run(&Experiment { cases, figures: &figures, systems: &[System::Library], rounds: 1 })?
-        .report(report)
 }
 
 /// The options of `watch`.

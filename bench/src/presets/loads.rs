@@ -15,7 +15,7 @@ use crate::figures::{
     STEAL, WORST, known, ms,
 };
 use crate::page::{number, thousands};
-use crate::probe::{self, Probe};
+use crate::probe;
 use crate::report::Report;
 use crate::rounds::{Experiment, Rounds};
 use crate::run::{Case, Role};
@@ -187,9 +187,6 @@ impl Compare {
                 row.get(&ELECTIONS) == 0.0,
                 &format!("{}, {}: no election", row.case, row.system.name()),
             );
-        }
-        if results.rows.iter().any(|row| row.system == System::Probe) {
-            report.show(&Probe::start()?.parts(rounds.time(2))?);
         }
         results.report(report)
     }

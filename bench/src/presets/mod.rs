@@ -1,5 +1,6 @@
 //! The commands of `bench`: their options, cases and figures. docs/contributing/BENCHMARKS.md has their methods.
 
+pub mod costs;
 pub mod crash;
 pub mod failures;
 pub mod fleet;
@@ -25,11 +26,4 @@ pub fn smoke(rounds: &Rounds, report: &mut Report) -> io::Result<()> {
     loads::smoke(rounds, report)?;
     fleet::small(rounds, report)?;
     failures::smoke(rounds, report)
-}
-
-/// The costs that CI checks: of a renewal, of a light client, of an operation and of an idle node.
-pub fn costs(rounds: &Rounds, report: &mut Report) -> io::Result<()> {
-    holders::renewal_costs(rounds, report)?;
-    fleet::small(rounds, report)?;
-    crate::costs::check(report)
 }

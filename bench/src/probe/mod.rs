@@ -22,8 +22,7 @@ use tempfile::TempDir;
 
 use self::log::Log;
 use crate::load::{Outcome, Plan};
-use crate::page::number;
-use crate::stats::{Latencies, Summary};
+use crate::stats::Summary;
 use crate::storage::Disks;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::ports;
@@ -39,43 +38,15 @@ const CONTENT: u8 = b'r';
 /// Time limit for the start of a node, which fills its log.
 const START_LIMIT: Duration = Duration::from_secs(30);
 /// Number of syncs that are measured for comparison.
-const SYNCS: usize = 2_000;
+const SYNCS: usize = 200;
 
 /// A running probe.
 #[derive(Debug)]
 pub struct Probe {
     leader: SocketAddr,
-    /// A node without a log and followers.
-    echo: SocketAddr,
-    /// The echo node, the leader, and its followers.
+    /// The leader, and its followers.
     processes: Vec<Process>,
     dir: TempDir,
-}
-
-/// The parts of the probe's latency with one request in flight.
-#[derive(Clone, Copy, Debug)]
-pub struct Parts {
-    /// A plain `fdatasync` of one request.
-    pub sync: Summary,
-    /// The same while two others do it too, as the three nodes do on their one disk.
-    pub sync_of_three: Summary,
-    /// A plain round trip to a node that answers at once.
-    pub round_trip: Summary,
-}
-
-impl std::fmt::Display for Parts {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let [sync, of_three, round_trip] =
-            [self.sync, self.sync_of_three, self.round_trip].map(|it| it.p50_us / 1e3);
-        // A replicated request contains a sync and two round trips.
-        let [sync, of_three, round_trip, sum] =
-            [sync, of_three, round_trip, of_three + 2.0 * round_trip].map(number);
-        writeln!(
-            f,
-            "An `fdatasync` takes {sync} ms alone, and {of_three} ms beside two others, as on three nodes. \
-             A round trip takes {round_trip} ms.\nSo a replicated request takes at least {sum} ms."
-        )
-    }
 }
 
 impl Probe {
@@ -94,13 +65,11 @@ impl Probe {
         }
         let mut taken = Vec::new();
         let mut processes = Vec::new();
-        let mut start = |log: Option<&str>, followers: &[SocketAddr], follows: bool| {
+        let mut start = |log: &str, followers: &[SocketAddr], follows: bool| {
             let addr = ports::free(&mut taken)?;
             let mut command = Command::new(tool("bench")?);
             command.args(["probe-node", "--listen"]).arg(addr.to_string());
-            if let Some(log) = log {
-                command.arg("--log").arg(dir.path().join(log));
-            }
+            command.arg("--log").arg(dir.path().join(log));
             for follower in followers {
                 command.arg("--follower").arg(follower.to_string());
             }
@@ -111,20 +80,17 @@ impl Probe {
             processes.push(Process::spawn(command)?);
             io::Result::Ok(addr)
         };
-        let followers = [start(Some("2"), &[], true)?, start(Some("3"), &[], true)?];
-        let leader = start(Some("1"), &followers, false)?;
-        let echo = start(None, &[], false)?;
-        for addr in [leader, echo] {
-            connect(addr)?;
-        }
+        let followers = [start("2", &[], true)?, start("3", &[], true)?];
+        let leader = start("1", &followers, false)?;
+        connect(leader)?;
         // They end in this order: a leader without followers would complain.
         processes.reverse();
-        Ok(Self { leader, echo, processes, dir })
+        Ok(Self { leader, processes, dir })
     }
 
     /// Runs a plan.
     pub fn run(&self, plan: Plan) -> io::Result<Outcome> {
-        let nodes: Vec<u32> = self.processes[1..].iter().map(Process::pid).collect();
+        let nodes: Vec<u32> = self.processes.iter().map(Process::pid).collect();
         load::run(self.leader, plan, &nodes)
     }
 
@@ -132,29 +98,11 @@ impl Probe {
     pub fn logs(&self) -> [PathBuf; 3] {
         ["1", "2", "3"].map(|log| self.dir.path().join(log))
     }
-
-    /// Measures the parts of a request one by one.
-    pub fn parts(&self, time: Duration) -> io::Result<Parts> {
-        let plan = Plan::closed(1, 1, time.as_millis() as u64);
-        let round_trip = load::run(self.echo, plan, &[])?.acquire;
-        let plain = |name: &str| Log::create(&self.dir.path().join(name));
-        let logs = [plain("plain-1")?, plain("plain-2")?, plain("plain-3")?];
-        let sync = logs[0].time_syncs(SYNCS)?.summary();
-        let sync_of_three = std::thread::scope(|scope| {
-            let threads = logs.each_ref().map(|log| scope.spawn(|| log.time_syncs(SYNCS)));
-            let mut all = Latencies::default();
-            for thread in threads {
-                all.add(&thread.join().expect("it does not panic")?);
-            }
-            io::Result::Ok(all.summary())
-        })?;
-        Ok(Parts { sync, sync_of_three, round_trip })
-    }
 }
 
 /// Measures a plain `fdatasync` of one request in `dir`, which may be on a slow disk.
 pub fn plain_sync(dir: &Path) -> io::Result<Summary> {
-    Ok(Log::create(&dir.join("plain"))?.time_syncs(SYNCS / 10)?.summary())
+    Ok(Log::create(&dir.join("plain"))?.time_syncs(SYNCS)?.summary())
 }
 
 /// Connects to a node, which may still be starting.

@@ -30,9 +30,9 @@ pub struct Options {
     /// The address on which it listens.
     #[arg(long)]
     pub listen: SocketAddr,
-    /// The path of its log. Without a log, it answers at once.
+    /// The path of its log.
     #[arg(long)]
-    pub log: Option<PathBuf>,
+    pub log: PathBuf,
     /// The followers of a leader.
     #[arg(long = "follower")]
     pub followers: Vec<SocketAddr>,
@@ -43,7 +43,7 @@ pub struct Options {
 
 /// Runs a node until it is killed.
 pub fn run(options: &Options) -> io::Result<()> {
-    let log = options.log.as_deref().map(Log::create).transpose()?;
+    let log = Log::create(&options.log)?;
     let listener = TcpListener::bind(options.listen)?;
     if options.follows {
         return follow(&listener, log);
@@ -64,7 +64,7 @@ pub fn run(options: &Options) -> io::Result<()> {
 }
 
 /// Appends and syncs everything that arrives, and reports its length.
-fn follow(listener: &TcpListener, log: Option<Log>) -> io::Result<()> {
+fn follow(listener: &TcpListener, log: Log) -> io::Result<()> {
     let (mut stream, _) = listener.accept()?;
     stream.set_nodelay(true)?;
     let leader = Leader { stream: stream.try_clone()?, buffer: vec![0; READ_LEN], received: 0 };
@@ -104,7 +104,7 @@ struct Acknowledgements {
 
 impl Acknowledgements {
     fn wait_for(&mut self, end: u64) -> io::Result<()> {
-        while !self.followers.is_empty() && self.durable < end {
+        while self.durable < end {
             let readable = |follower| PollFd::new(follower, PollFlags::IN);
             let mut polled: Vec<PollFd<'_>> = self.followers.iter().map(readable).collect();
             poll(&mut polled, None)?;

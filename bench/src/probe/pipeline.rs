@@ -39,7 +39,7 @@ struct Output<F> {
 }
 
 struct Pipeline<S, F> {
-    log: Option<Log>,
+    log: Log,
     overlaps: bool,
     intake: Mutex<Intake<S>>,
     output: Mutex<Output<F>>,
@@ -48,12 +48,12 @@ struct Pipeline<S, F> {
 
 /// Runs until a step fails, and returns that error.
 pub(super) fn run<S: Source>(
-    log: Option<Log>,
+    log: Log,
     source: S,
     finish: impl FnMut(S::Batch) -> io::Result<()> + Send + 'static,
 ) -> io::Error {
-    let sync = match log.as_ref().map(|log| log.median_sync(TRIAL_SYNCS)).transpose() {
-        Ok(sync) => sync.unwrap_or_default(),
+    let sync = match log.median_sync(TRIAL_SYNCS) {
+        Ok(sync) => sync,
         Err(error) => return error,
     };
     let overlaps = sync >= 2 * INTERVAL;
@@ -85,9 +85,7 @@ pub(super) fn run<S: Source>(
 impl<S: Source, F: FnMut(S::Batch) -> io::Result<()>> Pipeline<S, F> {
     fn pass_batch(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
         let (number, batch) = self.take_and_write(bytes)?;
-        if let Some(log) = &self.log {
-            log.sync()?;
-        }
+        self.log.sync()?;
         let output = self.output.lock().expect("no thread panics");
         let output = self.has_finished.wait_while(output, |output| output.finished < number);
         let mut output = output.expect("no thread panics");
@@ -109,11 +107,9 @@ impl<S: Source, F: FnMut(S::Batch) -> io::Result<()>> Pipeline<S, F> {
         bytes.clear();
         let batch = intake.source.take(bytes)?;
         intake.next_ns = now_ns() + INTERVAL.as_nanos() as u64;
-        if let Some(log) = &self.log {
-            log.write(bytes)?;
-            if self.overlaps {
-                log.skip_to_next_page();
-            }
+        self.log.write(bytes)?;
+        if self.overlaps {
+            self.log.skip_to_next_page();
         }
         intake.taken += 1;
         Ok((intake.taken - 1, batch))

@@ -1,14 +1,11 @@
 //! The figures of one run, and the differences that count as worse.
 
-use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use leasehold_workload::Report;
-use serde::Serialize;
+use leasehold_workload::{Report, Step};
 
 use crate::figures::{answers, ms};
-use crate::page::number;
 use crate::run::{Role, Run};
 
 /// A program has recovered while it gets this share of its rate before the event.
@@ -17,59 +14,64 @@ const SLICE: Duration = Duration::from_millis(50);
 /// Rates are averaged over this many slices, because a slow link delivers answers in waves.
 const SLICES_PER_PERIOD: u64 = 2;
 
-/// What one run has measured.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(super) struct Figures {
-    /// The locks that the crowd and the light user took and released in a second.
-    pub(super) rate: f64,
-    /// Of the light user's calls.
-    pub(super) p50_ms: f64,
-    pub(super) p99_ms: f64,
-    /// For how long after the event the crowd or the light user had not recovered.
-    pub(super) recovery_ms: f64,
-    pub(super) errors: f64,
-    /// The locks that living holders have lost.
-    pub(super) lost: f64,
-    /// How long a new client of an administrator needs for its first answer, at the end of the run.
-    pub(super) admin_ms: f64,
+/// The values of `FIGURES` in one run.
+pub(super) type Values = [f64; FIGURES.len()];
+
+#[derive(Debug)]
+pub(super) struct Figure {
+    pub(super) name: &'static str,
+    pub(super) of: fn(&Run) -> f64,
+    /// The factor by which two runs of one version usually differ at most.
+    pub(super) tolerance: f64,
+    /// The difference that never matters, whatever the factor.
+    slack: f64,
 }
 
-impl Figures {
-    /// Of a version that could not run the scenario.
-    pub(super) const FAILED: Self = Self {
-        rate: 0.0,
-        p50_ms: f64::INFINITY,
-        p99_ms: f64::INFINITY,
-        recovery_ms: f64::INFINITY,
-        errors: f64::INFINITY,
-        lost: f64::INFINITY,
-        admin_ms: f64::INFINITY,
-    };
+const fn figure(name: &'static str, tolerance: f64, slack: f64, of: fn(&Run) -> f64) -> Figure {
+    Figure { name, of, tolerance, slack }
+}
 
-    pub(super) fn of(run: &Run) -> Self {
-        let [light, crowd] =
-            [Role::User, Role::Busy].map(|role| run.report(role).expect("it runs"));
-        let (whole_ns, seconds) =
-            (run.whole_ns(), (run.after_ns.end - run.steady_ns.start) as f64 / 1e9);
-        let recovery = |report| time_to_recover(report, &run.steady_ns, &run.after_ns);
-        // A large close lasts as long as its one call.
-        let closer = run
-            .report(Role::Visitor)
-            .filter(|_| run.case.crowd(Role::Visitor).is_some_and(|it| it.clients == 1));
-        let close_ms = closer.map_or(0.0, |report| run.due_in(report, &run.after_ns).max_us / 1e3);
-        let (summary, failed) =
-            (run.due_in(light, &whole_ns), run.reports.iter().flat_map(|(_, it)| &it.failed));
-        Self {
-            rate: (answers(light, &whole_ns) + answers(crowd, &whole_ns)) / seconds,
-            p50_ms: summary.p50_us / 1e3,
-            p99_ms: summary.p99_us / 1e3,
-            recovery_ms: ms(recovery(light).max(recovery(crowd))).max(close_ms),
-            errors: failed.filter(|(at_ns, _)| whole_ns.contains(at_ns)).count() as f64,
-            // The start of hundreds of clients at once is not what is measured.
-            lost: (light.lost + crowd.lost) as f64,
-            admin_ms: ms(run.administrator.expect("it is measured")),
-        }
-    }
+/// Only for the first is a higher value better.
+pub(super) const FIGURES: [Figure; 7] = [
+    figure("locks/s", 1.2, 0.0, |run| {
+        let locks: f64 = both(run).iter().map(|report| answers(report, &run.whole_ns())).sum();
+        locks * 1e9 / (run.after_ns.end - run.steady_ns.start) as f64
+    }),
+    figure("p50, ms", 1.5, 1.0, |run| run.due_in(both(run)[0], &run.whole_ns()).p50_us / 1e3),
+    figure("p99, ms", 2.0, 10.0, |run| run.due_in(both(run)[0], &run.whole_ns()).p99_us / 1e3),
+    figure("recovery, ms", 1.5, 300.0, recovery_ms),
+    figure("errors", 2.0, 0.0, |run| {
+        let failed = run.reports.iter().flat_map(|(_, report)| &report.failed);
+        failed.filter(|(at_ns, _)| run.whole_ns().contains(at_ns)).count() as f64
+    }),
+    // The start of hundreds of clients at once is not what is measured.
+    figure("lost locks", 2.0, 0.0, |run| both(run).iter().map(|report| report.lost as f64).sum()),
+    figure("administrator, ms", 2.0, 300.0, |run| ms(run.administrator.expect("it is measured"))),
+];
+
+/// Returns the values of a version that could not run the scenario.
+pub(super) fn failed() -> Values {
+    std::array::from_fn(|index| if index == 0 { 0.0 } else { f64::INFINITY })
+}
+
+/// Returns whether one of the figures is worse in `new` by more than the factor.
+pub(super) fn is_worse(index: usize, new: &Values, old: &Values, factor: f64) -> bool {
+    let (new, old) = (new[index], old[index]);
+    if index == 0 { new < old / factor } else { (new - FIGURES[index].slack) / factor > old }
+}
+
+/// Returns the reports of the light user and of the crowd.
+fn both(run: &Run) -> [&Report; 2] {
+    [Role::User, Role::Busy].map(|role| run.report(role).expect("it runs"))
+}
+
+fn recovery_ms(run: &Run) -> f64 {
+    let times = both(run).map(|report| ms(time_to_recover(report, &run.steady_ns, &run.after_ns)));
+    // A large close lasts as long as its one call.
+    let is_close = run.case.crowd(Role::Visitor).is_some_and(|it| it.step == Step::Close);
+    let close = run.report(Role::Visitor).filter(|_| is_close);
+    let close_ms = close.map_or(0.0, |report| run.due_in(report, &run.after_ns).max_us / 1e3);
+    times.into_iter().fold(close_ms, f64::max)
 }
 
 /// Adds up the slow periods. The end of the last one would depend on a single hiccup.
@@ -80,83 +82,8 @@ fn time_to_recover(report: &Report, before_ns: &Range<u64>, after_ns: &Range<u64
     let (slice_ns, enough) = (SLICE.as_nanos() as u64, RECOVERED_SHARE * rate(before_ns));
     let period_ns = SLICES_PER_PERIOD * slice_ns;
     let starts_ns = (after_ns.start..=after_ns.end - period_ns).step_by(slice_ns as usize);
-    SLICE
-        * starts_ns.filter(|start_ns| rate(&(*start_ns..start_ns + period_ns)) < enough).count()
-            as u32
-}
-
-impl fmt::Display for Figures {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cell = |figure: Figure| format!("{} {:>6}", figure.name(), number(figure.of(self)));
-        f.write_str(&Figure::ALL.map(cell).join(" | "))
-    }
-}
-
-/// Names one of the `Figures`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Figure {
-    Rate,
-    P50,
-    P99,
-    Recovery,
-    Errors,
-    Lost,
-    Admin,
-}
-
-impl Figure {
-    pub(super) const ALL: [Self; 7] =
-        [Self::Rate, Self::P50, Self::P99, Self::Recovery, Self::Errors, Self::Lost, Self::Admin];
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Rate => "locks/s",
-            Self::P50 => "p50, ms",
-            Self::P99 => "p99, ms",
-            Self::Recovery => "recovery, ms",
-            Self::Errors => "errors",
-            Self::Lost => "lost locks",
-            Self::Admin => "administrator, ms",
-        }
-    }
-
-    pub(super) const fn of(self, figures: &Figures) -> f64 {
-        match self {
-            Self::Rate => figures.rate,
-            Self::P50 => figures.p50_ms,
-            Self::P99 => figures.p99_ms,
-            Self::Recovery => figures.recovery_ms,
-            Self::Errors => figures.errors,
-            Self::Lost => figures.lost,
-            Self::Admin => figures.admin_ms,
-        }
-    }
-
-    /// Returns the factor by which two runs of one version usually differ at most.
-    pub(super) const fn tolerance(self) -> f64 {
-        match self {
-            Self::Rate => 1.2,
-            Self::P50 | Self::Recovery => 1.5,
-            Self::P99 | Self::Errors | Self::Lost | Self::Admin => 2.0,
-        }
-    }
-
-    /// Returns the difference that never matters, whatever the factor.
-    const fn slack(self) -> f64 {
-        match self {
-            Self::Rate | Self::Errors | Self::Lost => 0.0,
-            Self::P50 => 1.0,
-            Self::P99 => 10.0,
-            Self::Recovery | Self::Admin => 300.0,
-        }
-    }
-
-    /// Returns whether this figure is worse in `new` by more than the factor.
-    pub(super) fn is_worse(self, new: &Figures, old: &Figures, factor: f64) -> bool {
-        let (new, old) = (self.of(new), self.of(old));
-        if self == Self::Rate { new < old / factor } else { (new - self.slack()) / factor > old }
-    }
+    let is_slow = |start_ns: &u64| rate(&(*start_ns..start_ns + period_ns)) < enough;
+    SLICE * starts_ns.filter(is_slow).count() as u32
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ use std::process::Command;
 
 use serde::Serialize;
 
-use self::figures::{Figure, Figures};
+use self::figures::{FIGURES, Values, is_worse};
 use self::prices::Price;
 use self::scenario::{Filter, Scenario};
-use crate::page::{Spread, Table};
+use crate::page::{Spread, Table, number};
 use crate::report::Report;
 use crate::run::{Meter, measure};
 use crate::stage::{Build, Stage};
@@ -78,18 +78,19 @@ impl Version {
         Ok(Self { minor: minor.ok_or_else(unknown)?, name, build })
     }
 
-    fn measure(&self, scenario: Scenario) -> io::Result<Figures> {
+    fn measure(&self, scenario: Scenario) -> io::Result<Values> {
         let case = scenario.case();
         let mut stage = Stage::start(System::Library, &case.setting, &self.build)?;
-        Ok(Figures::of(&measure(&case, &mut stage, &[Meter::Administrator])?))
+        let run = measure(&case, &mut stage, &[Meter::Administrator])?;
+        Ok(FIGURES.map(|figure| (figure.of)(&run)))
     }
 }
 
 /// One run of each version.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Round {
-    new: Figures,
-    old: Figures,
+    new: Values,
+    old: Values,
 }
 
 /// The result of one scenario.
@@ -97,8 +98,8 @@ struct Round {
 struct Outcome {
     scenario: Scenario,
     rounds: Vec<Round>,
-    /// The figures that were worse in all rounds.
-    worse: Vec<Figure>,
+    /// The places among the figures of those that were worse in all rounds.
+    worse: Vec<usize>,
     /// The prices that excuse a figure of the last round.
     paid: Vec<&'static Price>,
 }
@@ -108,6 +109,8 @@ struct Outcome {
 struct Scorecard {
     new: String,
     old: String,
+    /// The names of the values in each round.
+    figures: [&'static str; FIGURES.len()],
     outcomes: Vec<Outcome>,
 }
 
@@ -130,12 +133,13 @@ pub fn run(options: &Options, rounds: Option<u16>, report: &mut Report) -> io::R
         let measure = |index| measure_round(scenario, &new, &old, index, options.verbose);
         let outcome = judge(scenario, &prices, rounds.map_or(ROUNDS, usize::from), measure)?;
         for figure in &outcome.worse {
-            eprintln!("    worse: {}", figure.name());
+            eprintln!("    worse: {}", FIGURES[*figure].name);
         }
         outcomes.push(outcome);
     }
     report.goal(outcomes.iter().all(|outcome| outcome.worse.is_empty()), "no figure stays worse");
-    let scorecard = Scorecard { new: new.name, old: old.name, outcomes };
+    let scorecard =
+        Scorecard { new: new.name, old: old.name, figures: FIGURES.map(|it| it.name), outcomes };
     report.show(&scorecard);
     report.keep(&scorecard)
 }
@@ -147,16 +151,20 @@ fn judge(
     rounds_max: usize,
     mut measure: impl FnMut(usize) -> io::Result<Round>,
 ) -> io::Result<Outcome> {
-    let worse = Figure::ALL.to_vec();
+    let worse = (0..FIGURES.len()).collect();
     let mut outcome = Outcome { scenario, rounds: Vec::new(), worse, paid: Vec::new() };
     while !outcome.worse.is_empty() && outcome.rounds.len() < rounds_max {
         let round = measure(outcome.rounds.len())?;
         let (new, old) = (&round.new, &round.old);
-        outcome.worse.retain(|figure| figure.is_worse(new, old, figure.tolerance()));
-        let is_paid =
-            |price: &&Price| outcome.worse.contains(&price.figure) && price.covers(new, old);
-        outcome.paid = prices.iter().copied().filter(is_paid).collect();
-        outcome.worse.retain(|figure| outcome.paid.iter().all(|price| price.figure != *figure));
+        outcome.paid.clear();
+        outcome.worse.retain(|&index| {
+            let is_beyond = |factor| is_worse(index, new, old, factor);
+            let covers =
+                |price: &&&Price| price.figure == FIGURES[index].name && !is_beyond(price.factor);
+            let price = prices.iter().find(covers);
+            is_beyond(FIGURES[index].tolerance)
+                && price.inspect(|it| outcome.paid.push(it)).is_none()
+        });
         outcome.rounds.push(round);
     }
     Ok(outcome)
@@ -173,7 +181,13 @@ fn measure_round(
     let measure = |version: &Version| {
         let measured = version.measure(scenario);
         match &measured {
-            Ok(figures) if is_verbose => eprintln!("    {figures}  {}", version.name),
+            Ok(values) if is_verbose => {
+                let cell = |(figure, value): (&figures::Figure, f64)| {
+                    format!("{} {:>6}", figure.name, number(value))
+                };
+                let cells: Vec<_> = FIGURES.iter().zip(*values).map(cell).collect();
+                eprintln!("    {}  {}", cells.join(" | "), version.name);
+            }
             Ok(_) => {}
             Err(error) => eprintln!("    {} has failed: {error}", version.name),
         }
@@ -188,20 +202,20 @@ fn measure_round(
     if let (Err(error), Err(_)) = (&new, &old) {
         return Err(io::Error::other(format!("neither version can run {scenario}: {error}")));
     }
-    Ok(Round { new: new.unwrap_or(Figures::FAILED), old: old.unwrap_or(Figures::FAILED) })
+    Ok(Round { new: new.unwrap_or(figures::failed()), old: old.unwrap_or(figures::failed()) })
 }
 
 impl std::fmt::Display for Scorecard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { new, old, outcomes } = self;
+        let Self { new, old, outcomes, .. } = self;
         let worse = outcomes.iter().filter(|outcome| !outcome.worse.is_empty()).count();
         writeln!(f, "{new} is worse than {old} in {worse} of {} scenarios.", outcomes.len())?;
         let mut table = Table::new(["scenario", "figure", "new", "old"]);
         for Outcome { scenario, rounds, worse, .. } in outcomes {
-            for figure in worse {
-                let new = Spread::of(rounds.iter().map(|round| figure.of(&round.new)));
-                let old = Spread::of(rounds.iter().map(|round| figure.of(&round.old)));
-                let cells = [figure.name().to_owned(), new.to_string(), old.to_string()];
+            for &index in worse {
+                let new = Spread::of(rounds.iter().map(|round| round.new[index]));
+                let old = Spread::of(rounds.iter().map(|round| round.old[index]));
+                let cells = [FIGURES[index].name.to_owned(), new.to_string(), old.to_string()];
                 table.row(scenario.to_string(), cells);
             }
         }
@@ -222,31 +236,18 @@ impl std::fmt::Display for Scorecard {
 mod tests {
     use super::*;
 
-    const USUAL: Figures = Figures {
-        rate: 1_000.0,
-        p50_ms: 1.0,
-        p99_ms: 5.0,
-        recovery_ms: 0.0,
-        errors: 0.0,
-        lost: 0.0,
-        admin_ms: 5.0,
-    };
-    const SLOW: Figures = Figures { rate: 700.0, ..USUAL };
-    const VERY_SLOW: Figures = Figures { rate: 300.0, ..USUAL };
-    const LOSING: Figures = Figures { lost: 1.0, ..USUAL };
-    const PRICE: Price = Price {
-        since_minor: 9,
-        scenarios: &["tasks"],
-        figure: Figure::Rate,
-        factor: 2.0,
-        reason: "",
-    };
+    const USUAL: Values = [1_000.0, 1.0, 5.0, 0.0, 0.0, 0.0, 5.0];
+    const SLOW: Values = [700.0, 1.0, 5.0, 0.0, 0.0, 0.0, 5.0];
+    const VERY_SLOW: Values = [300.0, 1.0, 5.0, 0.0, 0.0, 0.0, 5.0];
+    const LOSING: Values = [1_000.0, 1.0, 5.0, 0.0, 0.0, 1.0, 5.0];
+    const PRICE: Price =
+        Price { since_minor: 9, scenarios: &["tasks"], figure: "locks/s", factor: 2.0, reason: "" };
 
     /// Returns the worse figures, and the number of rounds that were measured.
-    fn verdict(new: [Figures; ROUNDS], prices: &[&'static Price]) -> (Vec<Figure>, usize) {
+    fn verdict(new: [Values; ROUNDS], prices: &[&'static Price]) -> (Vec<&'static str>, usize) {
         let measure = |index: usize| Ok(Round { new: new[index], old: USUAL });
         let outcome = judge(Scenario::all()[0], prices, ROUNDS, measure).unwrap();
-        (outcome.worse, outcome.rounds.len())
+        (outcome.worse.iter().map(|index| FIGURES[*index].name).collect(), outcome.rounds.len())
     }
 
     #[test]
@@ -254,15 +255,15 @@ mod tests {
         assert_eq!(verdict([USUAL; ROUNDS], &[]), (vec![], 1));
         assert_eq!(verdict([SLOW, SLOW, USUAL, SLOW], &[]), (vec![], 3));
         assert_eq!(verdict([SLOW, LOSING, SLOW, LOSING], &[]), (vec![], 2));
-        assert_eq!(verdict([SLOW; ROUNDS], &[]), (vec![Figure::Rate], ROUNDS));
-        assert_eq!(verdict([LOSING; ROUNDS], &[]), (vec![Figure::Lost], ROUNDS));
-        assert_eq!(verdict([Figures::FAILED; ROUNDS], &[]), (Figure::ALL.to_vec(), ROUNDS));
+        assert_eq!(verdict([SLOW; ROUNDS], &[]), (vec!["locks/s"], ROUNDS));
+        assert_eq!(verdict([LOSING; ROUNDS], &[]), (vec!["lost locks"], ROUNDS));
+        assert_eq!(verdict([figures::failed(); ROUNDS], &[]).0.len(), FIGURES.len());
     }
 
     #[test]
     fn a_price_excuses_only_its_figure_and_only_up_to_its_limit() {
         assert_eq!(verdict([SLOW; ROUNDS], &[&PRICE]), (vec![], 1));
-        assert_eq!(verdict([VERY_SLOW; ROUNDS], &[&PRICE]), (vec![Figure::Rate], ROUNDS));
-        assert_eq!(verdict([LOSING; ROUNDS], &[&PRICE]), (vec![Figure::Lost], ROUNDS));
+        assert_eq!(verdict([VERY_SLOW; ROUNDS], &[&PRICE]), (vec!["locks/s"], ROUNDS));
+        assert_eq!(verdict([LOSING; ROUNDS], &[&PRICE]), (vec!["lost locks"], ROUNDS));
     }
 }

@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 
-use super::figures::{Figure, Figures};
 use super::scenario::{Filter, Scenario};
 
 /// A figure that may be worse than before a release.
@@ -12,7 +11,8 @@ pub(super) struct Price {
     pub(super) since_minor: u32,
     /// Filters, as for `--only`.
     pub(super) scenarios: &'static [&'static str],
-    pub(super) figure: Figure,
+    /// Its name in the table.
+    pub(super) figure: &'static str,
     /// By how much it may be worse. This replaces the figure's tolerance, so it includes the noise.
     pub(super) factor: f64,
     pub(super) reason: &'static str,
@@ -20,12 +20,6 @@ pub(super) struct Price {
 
 /// Only those since the last release, which is the baseline.
 pub(super) const ALL: &[Price] = &[];
-
-impl Price {
-    pub(super) fn covers(&self, new: &Figures, old: &Figures) -> bool {
-        !self.figure.is_worse(new, old, self.factor)
-    }
-}
 
 /// Returns the prices of a scenario that were introduced after one release, up to another.
 pub(super) fn between(old_minor: u32, new_minor: u32, scenario: Scenario) -> Vec<&'static Price> {

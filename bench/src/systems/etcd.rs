@@ -102,7 +102,7 @@ pub(super) fn serve(access: Access, plan: Plan) -> Result<(), Fault> {
         let opening = Duration::from_secs(plan.crowd.kept as u64) / OPENED_PER_S;
         DOOM.get_or_init(|| Deadline::after(opening + plan.crowd.ttl / 2));
     }
-    leasehold_workload::serve::<Owner>(access, plan)
+    super::serve::<Owner>(access, plan)
 }
 
 /// A client with a lease.

@@ -95,6 +95,10 @@ impl Nodes for Leasehold {
         self.cluster.metric(1, "leasehold_expired_holds_total", "").ok().map(|count| count as u64)
     }
 
+    fn metric(&self, name: &str, label: &str) -> Option<f64> {
+        self.cluster.ids().map(|id| self.cluster.metric(id, name, label).ok()).sum()
+    }
+
     fn own_load(&self, plan: Plan) -> Option<io::Result<Outcome>> {
         let client = match self.system {
             System::C => Client::C,

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::network::Network;
 use leasehold_harness::process::tool;
-use leasehold_workload::{Crowd, Fault, Library, Pace, Plan, Step, serve};
+use leasehold_workload::{Crowd, Fault, Library, Locker, Pace, Plan, Step};
 use serde::Serialize;
 
 use crate::load::{self, Outcome};
@@ -102,6 +102,11 @@ pub(crate) trait Nodes {
 
     /// Returns the number of locks that have expired, if the system counts them.
     fn expired(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the sum of a metric's samples that have this text among their labels.
+    fn metric(&self, _name: &str, _label: &str) -> Option<f64> {
         None
     }
 
@@ -223,6 +228,10 @@ impl System {
             _ => serve::<Library>(::leasehold::Config::from_env()?, plan),
         }
     }
+}
+
+fn serve<L: Locker>(access: L::Access, plan: Plan) -> Result<(), Fault> {
+    leasehold_workload::serve::<L>(access, plan, leasehold_testkit::allocations::total)
 }
 
 impl Nodes for Probe {

@@ -73,8 +73,12 @@ pub trait Locker: Clone + Send + Sync + 'static {
     }
 }
 
-/// Is the process of a crowd.
-pub fn serve<L: Locker>(access: L::Access, plan: Plan) -> Result<(), Fault> {
+/// Is the process of a crowd. `allocations` returns how many it has made.
+pub fn serve<L: Locker>(
+    access: L::Access,
+    plan: Plan,
+    allocations: fn() -> u64,
+) -> Result<(), Fault> {
     let runtime = plan.crowd.runtime()?;
     let record = runtime.block_on(start::<L>(access, plan))?;
     // On a thread of its own, because the runtime may be too busy to answer on time.
@@ -82,9 +86,11 @@ pub fn serve<L: Locker>(access: L::Access, plan: Plan) -> Result<(), Fault> {
         let mut orders = io::stdin().lines();
         println!();
         orders.next();
+        let before = allocations();
         record.begin();
         orders.next();
-        println!("{}", serde_json::to_string(&record.report()).expect("it has no maps"));
+        let report = Report { allocations: allocations() - before, ..record.report() };
+        println!("{}", serde_json::to_string(&report).expect("it has no maps"));
         // Dropping all tasks would take seconds.
         std::process::exit(0)
     });

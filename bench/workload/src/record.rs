@@ -36,6 +36,8 @@ pub struct Report {
     pub lost_at_start: u64,
     /// The number of confirmed renewals.
     pub renewals: u64,
+    /// Those of the whole process, if it counts them.
+    pub allocations: u64,
 }
 
 /// Collects the report.

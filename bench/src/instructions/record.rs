@@ -25,7 +25,7 @@ const fn record_of(load: Load) -> Counts {
 
 impl Instructions {
     /// Describes each count that is too far above its record.
-    pub fn regressions(&self) -> Vec<String> {
+    pub(super) fn regressions(&self) -> Vec<String> {
         let counts = self.counts.by_program().into_iter().zip(record_of(self.load).by_program());
         let describe = |(program, (count, record))| {
             let (count, record) = (number(count), number(record));
@@ -44,7 +44,7 @@ impl Instructions {
 
     /// Keeps the lower count of each program. Timers and smaller batches add instructions on a busy machine,
     /// but a regression shows in every attempt.
-    pub fn keep_lower(&mut self, attempt: &Self) {
+    pub(super) fn keep_lower(&mut self, attempt: &Self) {
         assert_eq!(self.load, attempt.load, "attempts repeat a load");
         self.counts = Counts {
             leader: self.counts.leader.min(attempt.counts.leader),

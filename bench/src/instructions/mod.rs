@@ -4,7 +4,8 @@
 //! Callgrind slows a program down so much that its batches could change, and with them the work for each
 //! operation. So the table shows the size of the batches, with and without Callgrind.
 
-pub mod record;
+mod callgrind;
+mod record;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,11 +14,11 @@ use std::process::Command;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use serde::Serialize;
 
-pub use super::callgrind::Unit;
-use super::{PUBLISHED_AFTER, callgrind};
+pub use self::callgrind::Unit;
 use crate::load::{Client, Mode, Plan, Target, c, library};
 use crate::page::{Table, number};
 use crate::report::Report;
+use crate::run::METRICS_AGE;
 
 /// Length of a run, in milliseconds.
 const RUN_MS: u64 = 3_000;
@@ -25,7 +26,7 @@ const RUN_MS: u64 = 3_000;
 /// A load whose instructions are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Load {
+enum Load {
     /// One request in flight, so each has a log entry of its own.
     Alone,
     /// The same with TLS on all connections, and with permissions.
@@ -38,7 +39,7 @@ pub enum Load {
 
 impl Load {
     /// All loads, in the order of the table.
-    pub const ALL: [Self; 4] = [Self::Alone, Self::Tls, Self::Pipelined, Self::Connections];
+    const ALL: [Self; 4] = [Self::Alone, Self::Tls, Self::Pipelined, Self::Connections];
 
     const fn name(self) -> &'static str {
         match self {
@@ -72,7 +73,7 @@ impl Load {
 
     /// Sends a plan to the nodes. A bare connection cannot encrypt.
     fn send(self, target: &Target, plan: Plan) -> io::Result<()> {
-        let client = if self == Self::Tls { Client::OneThread } else { Client::Bare };
+        let client = if self == Self::Tls { Client::Library } else { Client::Bare };
         match target.run(client, plan)?.errors.first_key_value() {
             Some((name, count)) => {
                 Err(io::Error::other(format!("{count} operations failed: {name}")))
@@ -107,7 +108,7 @@ impl Counts {
 
 /// The figures of one load.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Instructions {
+struct Instructions {
     load: Load,
     #[serde(flatten)]
     counts: Counts,
@@ -146,19 +147,16 @@ fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
     std::fs::create_dir_all(dir)?;
     let ([leader, follower], counted_batch) = CountedNodes::start(load, unit, dir)?.count()?;
 
-    let spec = load.spec()?;
-    let settings = spec.keys.as_ref().map(leasehold_harness::keys::Keys::address_settings);
-    let cluster = Cluster::start(spec)?;
+    let cluster = Cluster::start(load.spec()?)?;
     let target = Target::of(&cluster)?;
-    let address = format!("{}{}", target.leader, settings.unwrap_or_default());
     let ((), commands, entries) = proposed(&cluster, || load.send(&target, load.plan()))?;
     let rust = count_client(load, unit, &load.profile(dir, "rust"), |plan| {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("send").arg(&address).arg(serde_json::to_string(&plan)?);
+        command.arg("send").arg(&target.address).arg(serde_json::to_string(&plan)?);
         Ok((command, |output| output.trim().parse().unwrap_or(0)))
     })?;
     let c = count_client(load, unit, &load.profile(dir, "c"), |plan| {
-        let command = c::command(&address, plan, "events")?;
+        let command = c::command(&target.address, plan, "events")?;
         // After the time of its start, it prints a line for each operation.
         Ok((command, |output| output.lines().skip(1).count() as u64))
     })?;
@@ -170,7 +168,7 @@ fn count(load: Load, unit: Unit, dir: &Path) -> io::Result<Instructions> {
 pub fn send(address: &str, plan: &str) -> io::Result<()> {
     let config = leasehold::Config::new(address).map_err(io::Error::other)?;
     let plan = serde_json::from_str(plan)?;
-    println!("{}", library::run(&config, &[], plan, true)?.operations);
+    println!("{}", library::run(&config, plan)?.operations);
     Ok(())
 }
 
@@ -195,7 +193,7 @@ fn proposed<T>(
     run: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<(T, f64, f64)> {
     let totals = || {
-        std::thread::sleep(PUBLISHED_AFTER);
+        std::thread::sleep(METRICS_AGE);
         let total = |name| cluster.ids().map(|id| cluster.metric(id, name, "")).sum();
         let commands: io::Result<f64> = total("leasehold_batch_commands_sum");
         io::Result::Ok((commands?, total("leasehold_batch_commands_count")?))
