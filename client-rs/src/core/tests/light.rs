@@ -127,7 +127,11 @@ fn after_changes_of_the_leader_it_returns_to_two_connections() {
     let wait = |rig: &mut Rig, seconds| {
         for _ in 0..100 * seconds {
             rig.advance(ms(10));
-            rig.renew_all(1);
+            while rig.renewals() > 0 {
+                let renewal = rig.take_renew();
+                let is_direct = rig.conns[&renewal.conn] == format!("n{}:1", rig.leader);
+                rig.renewed_by(if is_direct { 0 } else { rig.leader }, &renewal, 1);
+            }
         }
     };
     let unconnected = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");

@@ -474,6 +474,11 @@ impl Rig {
 
     /// Acknowledges every lease of a renewal at this version.
     pub(super) fn renewed(&mut self, sent: &Sent, version: u64) {
+        self.renewed_by(0, sent, version);
+    }
+
+    /// The same, forwarded to `leader` unless that is 0.
+    pub(super) fn renewed_by(&mut self, leader: u64, sent: &Sent, version: u64) {
         let items = sent.renew().items.iter();
         let results = items.map(|item| RenewResult {
             lease: item.lease,
@@ -482,7 +487,7 @@ impl Rig {
             version: HoldSetVersion(version),
         });
         let results = results.collect();
-        self.answer(sent, &Reply::Renewed(RenewReply { results, leader: NodeId(0) }));
+        self.answer(sent, &Reply::Renewed(RenewReply { results, leader: NodeId(leader) }));
     }
 
     /// Takes the next renewal and acknowledges it.
