@@ -44,13 +44,14 @@ impl Place {
     }
 
     fn text_around(&self) -> io::Result<(String, String)> {
-        let text = std::fs::read_to_string(&self.page)?;
+        let page = self.page.display();
+        let text = std::fs::read_to_string(&self.page)
+            .map_err(|error| io::Error::other(format!("{page}: {error}")))?;
         let parts = text.split_once(&self.begin).and_then(|(before, rest)| {
             let (_, after) = rest.split_once(END)?;
             Some((before.to_owned(), after.to_owned()))
         });
         parts.ok_or_else(|| {
-            let page = self.page.display();
             io::Error::other(format!("{page} has no place for these results:\n{}{END}", self.begin))
         })
     }

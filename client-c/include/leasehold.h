@@ -67,8 +67,9 @@
  * THREADS. Any function may be called from any thread at any time, also in atexit handlers and in
  * the destructors of globals and thread-locals, but not from signal handlers. While dlopen or
  * dlclose runs a plugin's constructors or destructors, no thread can start, so opening a client fails.
- * Each client has one thread of its own, named `leasehold`, with all signals blocked. It never
- * runs your code: callbacks run only inside leasehold_dispatch, on the thread that calls it.
+ * Each client has one thread of its own, named `leasehold`, and clients with the same credential files
+ * share `leasehold-files`. These have all signals blocked, and never
+ * run your code: callbacks run only inside leasehold_dispatch, on the thread that calls it.
  * The library places its threads where a pinned or real-time caller cannot starve them: usually on
  * the CPUs with which the process started, avoiding isolated ones, and with the ordinary policy.
  * The options `cpus`, `thread-priority` and `scheduling` of leasehold_open change that. So do the
@@ -79,7 +80,7 @@
  * leasehold_floor, leasehold_wanted after its first call for a lock, and leasehold_dispatch with a
  * `timeout_ms` of 0 while there are no events. leasehold_begin, leasehold_begin_release, and leasehold_release
  * with a `timeout_ms` of 0 never wait for the network or for a long batch of replies. They allocate, take
- * mutexes that are held briefly, and may make a `send` that does not block and wake the client's thread.
+ * mutexes that are held briefly, and may make a `send` that does not block, set the client's timer, and wake its thread.
  *
  * FORK. After fork() the parent goes on as before and keeps its locks. In the child every handle
  * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own. In each process,

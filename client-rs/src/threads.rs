@@ -40,7 +40,7 @@ struct Refused {
 }
 
 /// Starts the threads of one client.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Threads(Arc<Settings>);
 
 impl Threads {

@@ -162,7 +162,8 @@ fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
     }
     measure(&cli.command, &cli.rounds, report)?;
     if let Some(path) = &cli.json {
-        std::fs::write(path, serde_json::to_string_pretty(report)?)?;
+        std::fs::write(path, serde_json::to_string_pretty(report)?)
+            .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
     }
     let Some((page, place)) = cli.page.as_ref().zip(place) else { return Ok(()) };
     for (name, svg) in &report.charts {

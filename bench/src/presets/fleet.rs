@@ -9,7 +9,7 @@ use leasehold_workload::{Crowd, Pace, Step};
 
 use super::WARM_UP;
 use crate::event::{Event, Fault};
-use crate::figures::{CLIENT, ERRORS, FOLLOWER, Figure, LEADER, Over, P50, P99, RATE};
+use crate::figures::{CLIENT, ERRORS, FOLLOWER, Figure, LEADER, Over, P50, P99, RATE, known};
 use crate::page::thousands;
 use crate::report::Report;
 use crate::rounds::{Experiment, Rounds};
@@ -27,14 +27,16 @@ const READY: Figure = Figure::new("all connected, s", Over::Median, |run| run.re
 const START: Figure = Figure::new("nodes' time for a start, ms", Over::Median, |run| {
     let added_us =
         run.start.nodes_us() - run.idle.nodes_us() * run.start.seconds / run.idle.seconds;
-    added_us / 1e3 / run.case.crowds[0].1.clients as f64
+    // The start of a few clients can vanish in what an idle cluster uses.
+    known((added_us > 0.0).then(|| added_us / 1e3 / run.case.crowds[0].1.clients as f64))
 })
 .needs(&[Meter::Idle]);
 const CONNECTIONS: Figure = Figure::new("connections", Over::Median, |run| {
     run.connections as f64 / run.case.crowds[0].1.clients as f64
 });
 const P99_AFTER: Figure = Figure::new("leader dies: p99, ms", Over::Median, |run| {
-    run.due_in(run.first(), &run.after_ns).p99_us / 1e3
+    let p99_us = run.due_in(run.first(), &run.after_ns).p99_us;
+    known((p99_us > 0.0).then_some(p99_us / 1e3))
 });
 
 /// The options of `fleet`.

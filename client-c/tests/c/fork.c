@@ -33,8 +33,8 @@ static void in_child(const char *address, leasehold_client client, leasehold_ses
     OK(leasehold_close(client, LEASEHOLD_FOREVER, &error));
 }
 
-/* The library's thread is named, and blocks all signals: they are the program's. */
-static void find_thread(void) {
+/* The library's threads are named, and block all signals: they are the program's. */
+static void find_threads(int expected) {
     DIR *threads = opendir("/proc/self/task");
     int found = 0;
     CHECK(threads != NULL);
@@ -50,11 +50,24 @@ static void find_thread(void) {
         }
         fclose(status);
         /* All but SIGKILL, SIGSTOP, and two that the C library keeps for itself. */
-        if (strcmp(name, "leasehold") == 0) found += blocked == 0xfffffffe7ffbfeffull;
+        if (strncmp(name, "leasehold", 9) == 0) found += blocked == 0xfffffffe7ffbfeffull;
         else CHECK(blocked == 0);
     }
     closedir(threads);
-    CHECK(found == 1);
+    CHECK(found == expected);
+}
+
+/* A client with a credential file brings a further thread. */
+static void find_threads_of_a_client_with_a_file(const char *endpoints) {
+    static const char token[] = "a-token-that-this-cluster-does-not-ask-for";
+    char path[] = "/tmp/leasehold-token-XXXXXX", address[400];
+    int file = mkstemp(path);
+    CHECK(file >= 0 && write(file, token, strlen(token)) > 0 && close(file) == 0);
+    snprintf(address, sizeof address, "%s?access-token-file=%s", endpoints, path);
+    leasehold_client client = connect_to(address);
+    find_threads(3);
+    OK(leasehold_close(client, LEASEHOLD_FOREVER, &error));
+    CHECK(unlink(path) == 0);
 }
 
 static int asked;
@@ -96,7 +109,8 @@ int main(int argc, char **argv) {
     leasehold_client client = connect_to(argv[1]);
     leasehold_session session = session_of(client, 10000);
     leasehold_lock lock = lock_of(session, "fork");
-    find_thread();
+    find_threads(1);
+    find_threads_of_a_client_with_a_file(argv[1]);
     CHECK(pthread_create(&asking, NULL, ask, &lock) == 0 && pthread_join(asking, NULL) == 0);
     CHECK(asked == 1000);
     CHECK(pthread_create(&busy, NULL, be_busy, &session) == 0);

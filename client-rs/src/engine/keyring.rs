@@ -7,7 +7,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::Engine;
 use super::blocked_worker::lock;
-use super::reader::{READ_EVERY, Reader};
+use super::reader::{Job, READ_EVERY, Reader};
 use crate::config::{Config, CredentialFiles, read_secret, read_token};
 use crate::credentials::Credentials;
 use crate::error::Error;
@@ -56,12 +56,11 @@ impl Keys {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Keyring {
-    files: CredentialFiles,
+    job: Job,
     /// Whether there is a file to read, if only the CA's.
     has_files: bool,
     pub(super) is_identified_by_files: bool,
-    /// A process that may start no more threads must still get its new keys, so then the client's tasks read.
-    reader: Option<Reader>,
+    reader: OnceLock<Option<Reader>>,
     /// How long a connection waits for the files.
     patience: Duration,
     newest: watch::Sender<Arc<Keys>>,
@@ -89,10 +88,14 @@ impl Keyring {
             files.token.is_some() || files.secret.is_some() || config.tls.certificate.is_some();
         let has_files = is_identified_by_files || config.tls.ca.is_some();
         Ok(Arc::new(Self {
-            files,
+            job: Job {
+                process: std::process::id(),
+                files: (files, config.tls.clone()),
+                threads: threads.clone(),
+            },
             has_files,
             is_identified_by_files,
-            reader: has_files.then(|| Reader::of(config, threads)).flatten(),
+            reader: OnceLock::new(),
             patience: config.connect_timeout / 4,
             newest: watch::Sender::new(Arc::clone(&keys)),
             reserve: Mutex::new(keys),
@@ -129,9 +132,17 @@ impl Keyring {
         }
     }
 
+    /// Only the client's tasks call this, so that the thread inherits their signal mask, and not the program's.
+    ///
+    /// A process that may start no more threads must still get its new keys, so then the tasks read.
+    fn reader(&self) -> Option<&Reader> {
+        let start = || self.has_files.then(|| Reader::of(&self.job, self.patience)).flatten();
+        self.reader.get_or_init(start).as_ref()
+    }
+
     /// Has the files read, and waits for that unless it takes too long.
     pub(super) async fn refresh(self: &Arc<Self>) {
-        if let Some(reader) = &self.reader {
+        if let Some(reader) = self.reader() {
             let was_read = self.was_read.notified();
             if !self.is_ordered.swap(true, Ordering::AcqRel) {
                 reader.order(self);
@@ -154,7 +165,7 @@ impl Keyring {
     /// Reads the files, and blocks meanwhile.
     pub(super) fn read(&self) {
         self.is_ordered.store(false, Ordering::Release);
-        let (keys, problems) = self.newest().reread(&self.files);
+        let (keys, problems) = self.newest().reread(&self.job.files.0);
         let logged = std::mem::replace(&mut *lock(&self.logged), problems.clone());
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             shielded(|| tracing::warn!("the client goes on with its old credentials: {problem}"));
@@ -169,7 +180,7 @@ impl Keyring {
 /// Tells the core whenever the files have other keys than the `known` ones. Never ends.
 pub(super) async fn follow_files<T>(engine: &Arc<Engine>, mut known: Arc<Keys>) -> T {
     let keyring = &engine.keyring;
-    let reads_itself = keyring.reader.is_none() && keyring.is_identified_by_files;
+    let reads_itself = keyring.reader().is_none() && keyring.is_identified_by_files;
     loop {
         while reads_itself && timeout(READ_EVERY, keyring.outdates(&known)).await.is_err() {
             keyring.read();

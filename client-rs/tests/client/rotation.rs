@@ -1,6 +1,7 @@
 //! A client follows the file with its access token.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use leasehold::{Client, Config};
@@ -55,4 +56,30 @@ async fn a_spoilt_file_costs_nothing_and_a_new_token_is_used_unasked() {
             .await
             .unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_reading_that_hangs_does_not_hold_up_later_clients() {
+    let entry = |(name, token)| format!("[{name}]\ntoken-sha256 = '{}'\n", token_hash(token));
+    let permissions = Some([("old", OLD), ("new", NEW)].map(entry).concat());
+    let cluster = Cluster::start(Spec { nodes: 1, permissions, ..Spec::default() }).unwrap();
+    let [file, fifo] = ["token", "fifo"].map(|name| cluster.path().join(name));
+    fs::write(&file, OLD).unwrap();
+    let config = Config::new(&cluster.endpoint_list()).unwrap().access_token_file(&file).unwrap();
+    let _earlier = Client::with_config(config.clone()).await.unwrap();
+
+    assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    fs::rename(&fifo, &file).unwrap();
+    // This returns once the library has opened the file, and then the library waits for its end.
+    let path = file.clone();
+    let _writer = tokio::task::spawn_blocking(|| fs::File::create(path)).await.unwrap().unwrap();
+    fs::remove_file(&file).unwrap();
+    fs::write(&file, OLD).unwrap();
+    // Longer than a connection waits for its files.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+
+    let later = Client::with_config(config).await.unwrap();
+    fs::write(&file, NEW).unwrap();
+    eventually("it uses the new token", async || later.who_am_i().await.unwrap().name == "new")
+        .await;
 }

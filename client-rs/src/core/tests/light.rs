@@ -103,6 +103,19 @@ fn a_slow_handshake_causes_no_further_one_at_first() {
 }
 
 #[test]
+fn both_lanes_wait_for_one_slow_handshake_with_a_node() {
+    let (mut rig, session) = settled(1);
+    rig.all_nodes(Node::Black);
+    rig.break_all();
+    rig.acquire(session, "k", Wait::Unlimited);
+    for _ in 0..500 {
+        rig.advance(ms(1));
+        rig.call(Some(SHARD), get(), ms(1_000));
+        assert!((1..=3).all(|node| conns_to(&rig, node) <= 1), "{:?}", rig.conns);
+    }
+}
+
+#[test]
 fn a_short_command_that_reads_needs_one_connection_and_its_spare_goes_to_the_leader() {
     for leader in 1..=3 {
         let mut rig = Rig::unconnected();

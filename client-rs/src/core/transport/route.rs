@@ -114,7 +114,9 @@ impl Route<'_> {
 
     fn way_to(&self, target: Target) -> Option<(Way, Choice)> {
         let stand_in = if self.lane == Lane::Stream { None } else { self.conns.ready(target) };
-        let own = self.conns.primary(target, self.lane);
+        // One handshake at a time is enough: if the node is slow, a second connection would be no faster.
+        let partner = || self.conns.primary(target, self.lane.partner()?).filter(|it| !it.is_ready);
+        let own = self.conns.primary(target, self.lane).or_else(partner);
         let can_have_own = own.is_some() || self.now >= self.detector.connects_from(target);
         let is_short = |other: ConnId| !self.conns[other].has_backlog();
         match (own, stand_in.filter(|other| is_short(*other) || !can_have_own)) {
