@@ -34,11 +34,23 @@ fn settled(leader: u64) -> (Rig, SessionId) {
     let (session, op, _) = rig.holding();
     rig.release(op, false);
     rig.answer_release(Outcome::Released { token: Token(5), revision: Revision(2) });
-    for _ in 0..3_000 {
-        rig.advance(ms(10));
-        rig.renew_all(1);
-    }
+    wait(&mut rig, 30);
     (rig, session)
+}
+
+/// Lets time pass, in which the nodes answer pings, and pass renewals on to the leader.
+fn wait(rig: &mut Rig, seconds: u32) {
+    for _ in 0..100 * seconds {
+        rig.advance(ms(10));
+        while let Some(ping) = rig.find(|request| matches!(request, Request::Ping)) {
+            rig.answer(&ping, &Reply::Pong);
+        }
+        while rig.renewals() > 0 {
+            let renewal = rig.take_renew();
+            let is_direct = rig.conns[&renewal.conn] == format!("n{}:1", rig.leader);
+            rig.renewed_by(if is_direct { 0 } else { rig.leader }, &renewal, 1);
+        }
+    }
 }
 
 fn get() -> Request {
@@ -137,16 +149,6 @@ fn a_short_command_that_reads_needs_one_connection_and_its_spare_goes_to_the_lea
 #[test]
 fn after_changes_of_the_leader_it_returns_to_two_connections() {
     let (mut rig, _) = settled(1);
-    let wait = |rig: &mut Rig, seconds| {
-        for _ in 0..100 * seconds {
-            rig.advance(ms(10));
-            while rig.renewals() > 0 {
-                let renewal = rig.take_renew();
-                let is_direct = rig.conns[&renewal.conn] == format!("n{}:1", rig.leader);
-                rig.renewed_by(if is_direct { 0 } else { rig.leader }, &renewal, 1);
-            }
-        }
-    };
     let unconnected = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");
     while rig.renewals() == 0 {
         rig.advance(ms(10));
