@@ -134,7 +134,9 @@ pub fn check(unit: Unit, dir: &Path, report: &mut Report) -> io::Result<()> {
                 result.keep_lower(&count(load, unit, dir)?);
             }
         }
-        regressions(&result).iter().for_each(|text| report.goal(false, text));
+        for text in regressions(&result) {
+            report.goal(false, &text);
+        }
         results.push(result);
     }
     report.show(&table(&results, unit));

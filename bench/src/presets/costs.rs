@@ -65,7 +65,9 @@ const OF_RENEWAL: [(Figure, f64); 5] = [
 /// Measures and reports.
 pub fn run(rounds: &Rounds, report: &mut Report) -> io::Result<()> {
     let uncounted = SystemCalls::of(&[std::process::id()]).err();
-    uncounted.iter().for_each(|reason| println!("skipped: system calls are not counted: {reason}"));
+    if let Some(reason) = &uncounted {
+        println!("skipped: system calls are not counted: {reason}");
+    }
     let mut check = |case: Case, usual: &[(Figure, f64)], systems| -> io::Result<Results> {
         let counted =
             usual.iter().filter(|(it, _)| uncounted.is_none() || it.meters != [Meter::SystemCalls]);

@@ -45,8 +45,9 @@ impl Locker for Library {
         Ok(guard.release().await?)
     }
 
-    async fn rival(&self) -> Result<Self, Fault> {
-        Ok(Self { session: self.client.session(TTL)?, client: self.client.clone() })
+    fn rival(&self) -> impl Future<Output = Result<Self, Fault>> + Send {
+        let session = self.client.session(TTL).map_err(Fault::from);
+        std::future::ready(session.map(|session| Self { session, client: self.client.clone() }))
     }
 
     async fn keep(&self, key: String, crowd: Crowd) -> Result<Kept, Fault> {

@@ -38,7 +38,7 @@ pub async fn start<L: Locker>(access: L::Access, plan: Plan) -> Result<Arc<Recor
         return Ok(record);
     }
     let lockers = each(crowd.clients, CONNECTING_MAX, connect).await?;
-    for locker in lockers.iter().cloned() {
+    for locker in lockers.clone() {
         record.state().renewals.push(Box::new(move || locker.renewals()));
     }
     let (keepers, first_ns) = (lockers.clone(), now_ns());

@@ -48,10 +48,12 @@ fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
     paused.done(acquire(key));
     paused.signal(Signal::STOP);
     said(&real, &["lock", key, "--", "true"]);
-    assert_eq!(column(&real.json(&["history", key]), "lost"), [true, false]);
-    // Long keys fill the shard's history sooner.
+    let history = real.json(&["history", key]);
+    assert_eq!(column(&history, "lost"), [true, false]);
+    assert!(history["holds"][1]["ended_ms"].is_u64(), "the successor has released: {history}");
+    // Long keys fill the shard's history sooner. About 2,800 of these fit.
     let mut busy = real.pipe(&["pipe", "--ttl", "10m"]);
-    acquire_all(&mut busy, (0..3000).map(|index| format!("{{a}}{index:0500}")));
+    acquire_all(&mut busy, (0..4000).map(|index| format!("{{a}}{index:0500}")));
     busy.end();
     eventually("all have ended", || real.json(&["ls", "--limit", "1"]) == json!([]));
     let shard = real.json(&["get", key])["shard"].as_u64().unwrap() as u32;
