@@ -237,10 +237,11 @@ groups:
 
       # A restarted node may not know a key that everybody has left, so Prometheus remembers it for a day.
       # If no node shows the prefix, nothing is known, and LeaseholdNoMajority fires instead.
+      # But one scrape during an election must not end the alert. The 20 s are too few to begin one.
       - alert: LeaseholdNoLeader
         expr: |
           max_over_time(leasehold:key_holders[1d])
-            and on (job, prefix) leasehold:audited_keys
+            and on (job, prefix) last_over_time(leasehold:audited_keys[20s])
             unless on (job, key) leasehold:key_holders > 0
         for: 30s
         labels:
@@ -273,7 +274,7 @@ groups:
       - alert: LeaseholdIdlePartition
         expr: |
           max_over_time(leasehold:group_idle_partitions[1d])
-            and on (job, prefix) leasehold:audited_keys
+            and on (job, prefix) last_over_time(leasehold:audited_keys[20s])
             unless on (job, group) leasehold:group_idle_partitions == 0
         for: 1m
         labels:

@@ -113,6 +113,8 @@ fn elections_and_groups_raise_their_alerts() {
     await_metric(&cluster, "leasehold_group_idle_partitions", 3);
     scrapes.take(&cluster, 7 * MINUTE);
     assert_only(&scrapes, &[NO_LEADER, IDLE]);
+    // During an election, no node shows the keys. The checks below fail if that ends the alerts.
+    scrapes.miss();
 
     // After a restart, only Prometheus remembers the keys.
     restart_nodes(&mut cluster, &mut scrapes, |it| it.check(&[(NO_LEADER, true), (IDLE, true)]));

@@ -85,6 +85,11 @@ impl Scrapes {
         }
     }
 
+    /// Adds a scrape that finds nothing.
+    pub(crate) fn miss(&mut self) {
+        self.len += 1;
+    }
+
     fn put(&mut self, series: String, value: &str) {
         let values = self.series.entry(series).or_default();
         // A series ends when a scrape does not have it.
