@@ -142,10 +142,12 @@ test-all: ## Runs `test` and the next eight targets. Tests that lack root or a p
 test-epoll: build ## Repeats the quick tests of real nodes without io_uring, as in a container.
 	target/debug/without-io-uring $(TEST) --test smoke --test process --test wal $(ONLY)
 
+# Each commit tries other seeds, and always the same ones.
+SEED_OF_COMMIT = $$((0x0$(shell git rev-parse --short=7 HEAD 2>/dev/null)))
+
 test-compute: build ## Runs the long searches and simulations.
 	$(call tier,compute)
-	$(TEST) --test sim -- $(ONLY)
-	$(TEST) --test sim -- --no-kept $(ONLY)
+	$(TEST) --test sim -- --no-kept --from $(SEED_OF_COMMIT) --seeds 12 $(ONLY)
 
 test-slow: optimised ## Runs the tests that mostly wait.
 	$(OPTIMISED) $(call tier,slow)

@@ -92,14 +92,9 @@ pub(crate) const ELECTIONS: Figure =
         .needs(&[Meter::Elections]);
 /// Those of a busy neighbour are its own affair.
 pub(crate) const ERRORS: Figure = Figure::new("errors", Over::Sum, |run| {
-    let counted = run
-        .reports
-        .iter()
-        .enumerate()
-        .filter(|(index, (role, _))| *index == 0 || !role.is_neighbour());
+    let counted = run.reports.iter().filter(|(role, _)| !run.case.is_neighbour(*role));
     let own = run.own.iter().flat_map(|outcome| outcome.errors.values());
-    counted.map(|(_, (_, report))| report.failed.len() as u64).chain(own.copied()).sum::<u64>()
-        as f64
+    counted.map(|(_, report)| report.failed.len() as u64).chain(own.copied()).sum::<u64>() as f64
 })
 .at_most(0.0);
 pub(crate) const LOST: Figure = Figure::new("lost locks", Over::Sum, |run| {

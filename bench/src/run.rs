@@ -87,10 +87,6 @@ impl Role {
         }
     }
 
-    pub(crate) const fn is_neighbour(self) -> bool {
-        matches!(self, Self::Busy | Self::Watchers | Self::Flood | Self::Visitor | Self::Doomed)
-    }
-
     const fn is_only_for_leasehold(self, setting: &Setting) -> bool {
         let has_short_ttl = matches!(self, Self::Holders) && setting.has_fast_failover;
         has_short_ttl || matches!(self, Self::HoldersInC | Self::Takeovers | Self::Observers)
@@ -142,6 +138,12 @@ pub(crate) struct Run {
 impl Case {
     pub(crate) fn crowd(&self, role: Role) -> Option<Crowd> {
         self.crowds.iter().find(|(own, _)| *own == role).map(|(_, crowd)| *crowd)
+    }
+
+    /// Whether the crowd is there only to disturb. The first one never is: it is what the case measures.
+    pub(crate) fn is_neighbour(&self, role: Role) -> bool {
+        use Role::{Busy, Doomed, Flood, Visitor, Watchers};
+        role != self.crowds[0].0 && matches!(role, Busy | Watchers | Flood | Visitor | Doomed)
     }
 
     /// Returns the plan for a client with loops of its own.
@@ -247,7 +249,8 @@ impl Run {
             let mut crowds = case.crowds.clone();
             crowds.retain(|(role, _)| !(is_peer && role.is_only_for_leasehold(&case.setting)));
             let began_ns = now_ns();
-            let admit = |(role, crowd)| Ok((role, stage.admit(role, crowd)?));
+            let admit =
+                |(role, crowd)| Ok((role, stage.admit(role, crowd, case.is_neighbour(role))?));
             let crowds = crowds.into_iter().map(admit).collect();
             self.ready = Duration::from_nanos(now_ns() - began_ns);
             sleep(case.settling);

@@ -173,8 +173,13 @@ impl Stage {
     }
 
     /// Returns when the crowd is ready to begin its work.
-    pub(crate) fn admit(&self, role: Role, crowd: Crowd) -> io::Result<Program> {
-        let gives_way = self.site.setting.is_apart && role.is_neighbour();
+    pub(crate) fn admit(
+        &self,
+        role: Role,
+        crowd: Crowd,
+        is_neighbour: bool,
+    ) -> io::Result<Program> {
+        let gives_way = self.site.setting.is_apart && is_neighbour;
         let mut command = Command::new("chrt");
         command.args([if gives_way { "--idle" } else { "--other" }, "0"]);
         let has_one_thread = crowd.has_one_thread || self.system == System::OneThread;

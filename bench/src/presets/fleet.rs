@@ -72,6 +72,9 @@ fn case(clients: u32, rate: u32, steady: Duration) -> Case {
 impl Fleet {
     /// Measures and reports.
     pub fn run(&self, rounds: &Rounds, report: &mut Report) -> io::Result<()> {
+        if rounds.nodes.iter().any(|nodes| *nodes < 3) {
+            return Err(io::Error::other("the leader dies, so --nodes must be at least 3"));
+        }
         let at_rates =
             |&clients| self.rates.iter().map(move |rate| case(clients, *rate, rounds.time(4)));
         let cases = self.clients.iter().flat_map(at_rates).collect();

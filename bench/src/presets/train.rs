@@ -25,7 +25,7 @@ fn train(system: System, time: Duration) -> io::Result<()> {
         Setting { nodes: 3, flag: Some(("snapshot-entries", 1_000)), ..Setting::default() };
     let mut stage = Stage::start(system, &setting, &Build::default())?;
     // These sessions are there to be renewed.
-    let holders = stage.admit(Role::Holders, holders::many(2_000))?;
+    let holders = stage.admit(Role::Holders, holders::many(2_000), false)?;
     let long = [Load::Alone, Load::Steady].map(|load| load.case(2 * time));
     let short =
         [Load::FewConnections, Load::ManyConnections, Load::OneKey].map(|load| load.case(time));

@@ -268,7 +268,7 @@ fn silent_connections_end_and_disturb_nobody() {
 fn a_crowd_keeps_its_locks_when_the_leader_dies() {
     let _alone = process::alone();
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let mut bench = std::process::Command::new(process::tool("bench").expect("it is built"));
+    let mut bench = Command::new(process::tool("bench").expect("it is built"));
     // On a busy machine, it may miss its goal of one election.
     let output =
         bench.args(["storm", "--tls", "--clients=100", "--json"]).arg(file.path()).output();
