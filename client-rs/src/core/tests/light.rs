@@ -1,9 +1,9 @@
 //! A client that does little needs few connections.
 
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{LeaseId, Revision, Token};
+use leasehold_protocol::ids::{LeaseId, NodeId, Revision, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::Reply;
+use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::{Freshness, GetRequest, Request};
 
 use super::super::{SessionId, StreamState, Wait};
@@ -161,4 +161,21 @@ fn after_changes_of_the_leader_it_returns_to_two_connections() {
     assert_eq!((rig.connects.len(), conns_to(&rig, unconnected)), (3, 1));
     wait(&mut rig, 60);
     assert_eq!((rig.connects.len(), rig.conns.len(), conns_to(&rig, unconnected)), (3, 2, 1));
+}
+
+#[test]
+fn after_a_crash_its_acquires_use_the_spare_and_wait_for_no_handshake() {
+    let (mut rig, session) = settled(1);
+    let unconnected = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");
+    let dead = *rig.conns.iter().find(|(_, addr)| *addr == "n1:1").expect("connected").0;
+    rig.nodes.insert("n1:1".to_owned(), Node::Down);
+    rig.leader = unconnected;
+    rig.break_conn(dead);
+    rig.acquire(session, "first", Wait::Unlimited);
+    let (first, leader) = (rig.take_acquire(), NodeId(unconnected));
+    rig.answer(&first, &Reply::Outcome(OutcomeReply { outcome: granted(1, 6, 2), leader }));
+    rig.acquire(session, "second", Wait::Unlimited);
+    assert_eq!((rig.take_acquire().conn, conns_to(&rig, unconnected)), (first.conn, 0));
+    wait(&mut rig, 15);
+    assert_eq!(conns_to(&rig, unconnected), 1);
 }

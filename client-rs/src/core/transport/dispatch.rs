@@ -161,7 +161,10 @@ impl<T> Transport<T> {
         // better connection, and other requests wait for only one.
         let has_waited = matches!(exchange.state, State::Parked(_));
         let may_wait = lane == Lane::Stream || exchange.class != Class::Keepalive && !has_waited;
-        let ready = if may_wait { None } else { route.best_ready() };
+        // After the loss of a node, all its clients would shake hands with the new leader at once.
+        let is_storm = lane != Lane::Stream && self.now < self.detector.calm_at();
+        let is_healthy = |conn: ConnId| self.standing_at(conn, service) == Standing::Healthy;
+        let ready = route.best_ready().filter(|conn| !may_wait || is_storm && is_healthy(*conn));
         match (route.choose(lot), ready) {
             (Choice::Connect(target), Some(conn)) => {
                 return Some(self.note_detour(conn, target, lane, service));
