@@ -14,9 +14,10 @@ final class Checkers {
     /** Up to this many further threads, those that have ended are not looked for. */
     private static final int PRUNE_AT_MIN = 64;
     private static final long LOOK_EVERY_NANOS = TimeUnit.MILLISECONDS.toNanos(10);
-    /** Where the threads of the JDK's pools wait for their next task. */
+    /** Where the threads of the JDK's pools, and those that complete our futures, wait for their next task. */
     private static final Set<String> BETWEEN_TASKS = Set.of(
-            "java.util.concurrent.ThreadPoolExecutor.getTask", "java.util.concurrent.ForkJoinPool.awaitWork");
+            "java.util.concurrent.ThreadPoolExecutor.getTask", "java.util.concurrent.ForkJoinPool.awaitWork",
+            CallbackExecutor.class.getName() + ".awaitTask", CallbackExecutor.class.getName() + ".awaitLead");
 
     private volatile Thread first;
     /** Null until a second thread checks. */
