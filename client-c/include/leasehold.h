@@ -428,8 +428,7 @@ int leasehold_request_release(leasehold_client client, const char *key, uint64_t
  * alive, the call returns LEASEHOLD_SUCCESSOR_SILENT, and nothing changes.
  *
  * A successor shows that by being in leasehold_acquire, or by calling leasehold_dispatch, or
- * leasehold_await, _progress or _remaining_ns for its request. The descriptor of leasehold_fd becomes
- * readable for that, perhaps without an event. */
+ * leasehold_await, _position, _progress or _remaining_ns for its request. */
 int leasehold_request_release_to(leasehold_client client, const char *key, uint64_t token,
                                  const char *successor, const char *reason, int64_t within_ms,
                                  int64_t timeout_ms, leasehold_error *error);
@@ -853,10 +852,10 @@ int leasehold_dispatch(leasehold_client client, int64_t timeout_ms, leasehold_ha
                        void *context, leasehold_error *error);
 
 /* Returns a file descriptor for poll, epoll, or any event loop: it is readable while events wait;
- * then call leasehold_dispatch with a `timeout_ms` of 0. It stays the same for the client's whole
- * life. Wait only for reading, do not read from it, and remove it from the loop before
- * leasehold_close, which closes it. Returns -1 if the handle is invalid, or if the process has no
- * descriptors left. */
+ * then call leasehold_dispatch with a `timeout_ms` of 0, which may find none. It stays the same for
+ * the client's whole life. Wait only for reading, do not read from it, and remove it from the loop
+ * before leasehold_close, which closes it. Returns -1 if the handle is invalid, or if the process has
+ * no descriptors left. */
 int leasehold_fd(leasehold_client client);
 
 /* ---- Latency and counters ------------------------------------------------------------------- */

@@ -25,8 +25,27 @@ pub(crate) fn dispatch(
     }
     let client = handle::find(client)?;
     let _turn = client.events.take_turn()?;
-    // Those that get events while the handler runs wait for the next call.
-    let waiting = wait_for_events(&client, limit);
+    let until = Time::after(limit);
+    loop {
+        let waiting = wait_for_events(&client, until);
+        if waiting == 0 {
+            // A broken client still reports its losses; then there is nothing left to report.
+            return client.check();
+        }
+        // A source may have no event after all, as when it was queued only for a roll call.
+        if report_events(&client, waiting, &report)? || until.left().is_zero() {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns whether the first `waiting` sources had any event. Those that get events meanwhile wait for the next call.
+fn report_events(
+    client: &Client,
+    waiting: usize,
+    report: impl Fn(&Event, u64, usize),
+) -> Result<bool, Failure> {
+    let mut has_reported = false;
     let process = fork::depth();
     for _ in 0..waiting {
         let Some(source) = client.events.pop() else { break };
@@ -36,6 +55,7 @@ pub(crate) fn dispatch(
                 break;
             }
             report(&event, id, user);
+            has_reported = true;
             if fork::depth() != process {
                 return Err(Failure::of(error::FORKED)); // The rest is the parent's.
             }
@@ -45,13 +65,11 @@ pub(crate) fn dispatch(
             }
         }
     }
-    // A broken client still reports its losses; then there is nothing left to report.
-    if waiting == 0 { client.check() } else { Ok(()) }
+    Ok(has_reported)
 }
 
 /// Waits until something has events, also without the client's thread, and returns how many do.
-fn wait_for_events(client: &Client, limit: TimeLimit) -> usize {
-    let until = Time::after(limit);
+fn wait_for_events(client: &Client, until: Time) -> usize {
     loop {
         if client.expiry.is_due() {
             client.check_expiry();

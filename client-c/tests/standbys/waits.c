@@ -7,6 +7,8 @@
 
 static void ignore(const leasehold_event *, void *) {}
 
+static void note(const leasehold_event *, void *has_event) { *(bool *)has_event = true; }
+
 int main(int, char **argv) {
     leasehold_client client;
     leasehold_session session;
@@ -22,6 +24,11 @@ int main(int, char **argv) {
     } else if (leasehold_begin(session, argv[2], LEASEHOLD_FOREVER, &options, &lock, nullptr)) {
         return 1;
     }
+    while (strcmp(way, "dispatch") == 0) {
+        bool has_event = false;
+        if (leasehold_dispatch(client, LEASEHOLD_FOREVER, note, &has_event, nullptr) || !has_event) return 1;
+    }
+    uint32_t ahead, waiters;
     const bool has_events = strcmp(way, "events") == 0;
     struct pollfd sources[] = {{0, POLLIN, 0}, {has_events ? leasehold_fd(client) : -1, POLLIN, 0}};
     for (;;) {
@@ -33,5 +40,6 @@ int main(int, char **argv) {
         if (has_events) leasehold_dispatch(client, 0, ignore, nullptr, nullptr);
         if (strcmp(way, "await") == 0) leasehold_await(lock, 0, nullptr);
         if (strcmp(way, "progress") == 0) leasehold_progress(lock);
+        if (strcmp(way, "position") == 0) leasehold_position(lock, 1000, &ahead, &waiters, nullptr);
     }
 }

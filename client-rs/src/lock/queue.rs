@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_core::Stream;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::Token;
-use leasehold_protocol::reply::{Claimed, Holder, Waiting};
+use leasehold_protocol::reply::{Claimed, Holder, ROLL_CALL_MS, Waiting};
 
 use super::standby::Standby;
 use crate::client::ClientInner;
@@ -21,6 +21,7 @@ use crate::stream::{Step, Steps, impl_next};
 
 /// Shortest polling interval.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+const ANSWER_EVERY: Duration = Duration::from_millis(ROLL_CALL_MS / 3);
 
 /// Where a request waits, and for whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +67,24 @@ struct Request {
     op: OpId,
 }
 
+impl Request {
+    /// A program that follows its position shows a switch-over that it runs.
+    fn answer_roll_call(&self) {
+        self.client.engine.enter(|inner, now| inner.core.answer_roll_call(now, self.op));
+    }
+
+    /// Sleeps in short steps, because a roll call does not wait for a long interval.
+    async fn pause(&self, mut left: Duration) -> Result<(), Failure> {
+        while !left.is_zero() {
+            let step = left.min(ANSWER_EVERY);
+            self.client.engine.sleep(step).await?;
+            self.answer_roll_call();
+            left -= step;
+        }
+        Ok(())
+    }
+}
+
 struct Poller {
     /// `None` if the request was refused at once.
     request: Option<Request>,
@@ -96,8 +115,9 @@ impl QueuePositions {
     ) -> impl Future<Output = Result<Option<QueuePosition>, Error>> + Send + 'static {
         let request = self.request.clone();
         async move {
-            let Some(Request { client, op }) = request else { return Ok(None) };
-            match client.claim(op).await {
+            let Some(request) = request else { return Ok(None) };
+            request.answer_roll_call();
+            match request.client.claim(request.op).await {
                 Ok(claim) => Ok(QueuePosition::of(claim)),
                 Err(failure) if failure.code == ErrorCode::NOT_QUEUED => Ok(None),
                 Err(failure) => Err(failure.into()),
@@ -118,10 +138,10 @@ fn next_position(mut poller: Poller) -> Step<Poller, Result<QueuePosition, Error
 
 impl Poller {
     async fn next(&mut self) -> Result<Option<QueuePosition>, Failure> {
-        let Some(Request { client, op }) = &self.request else { return Ok(None) };
+        let Some(request @ Request { client, op }) = &self.request else { return Ok(None) };
         while client.engine.enter(|inner, _| inner.core.is_pending(*op)) {
             if std::mem::replace(&mut self.has_polled, true) {
-                client.engine.sleep(self.interval).await?;
+                request.pause(self.interval).await?;
             }
             let position = match client.claim(*op).await {
                 Ok(Claimed::Holds(_) | Claimed::HoldsAll(_)) => return Ok(None),

@@ -47,7 +47,7 @@ fn run(cluster: &Cluster, mut program: Command, way: &str) {
     let mut input = process.child().stdin.take().expect("piped");
     let mut output = BufReader::new(process.child().stdout.take().expect("piped")).lines();
     until(&format!("{way}: it answers"), || switch_over(cluster, way));
-    if ["acquire", "threads"].contains(&way) {
+    if ["acquire", "dispatch", "threads"].contains(&way) {
         return; // A thread that waits in the call cannot hang.
     }
     writeln!(input).expect("it runs");
@@ -68,8 +68,8 @@ fn run(cluster: &Cluster, mut program: Command, way: &str) {
 fn only_a_standby_whose_program_runs_is_chosen() {
     let source = |name: &str| package_dir().join("tests/standbys").join(name);
     let in_c = build(&source("waits.c"), Build::CShared);
-    let mut programs =
-        Vec::from(["acquire", "events", "await", "progress"].map(|way| (way, command(&in_c))));
+    let ways = ["acquire", "dispatch", "events", "await", "progress", "position"];
+    let mut programs = Vec::from(ways.map(|way| (way, command(&in_c))));
     for way in ["threads", "asyncio"].into_iter().filter(|_| is_installed("python3")) {
         let mut python = command("python3".as_ref());
         python.arg("-B").arg(source("waits.py")).env("PYTHONPATH", package_dir().join("python"));
@@ -99,4 +99,19 @@ async fn slow_a_rust_standby_is_chosen_only_while_it_is_polled() {
     until("it answers", || switch_over(&cluster, "k"));
     holder.done(json!({ "op": "release", "key": "k" }));
     standby.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn slow_a_rust_standby_that_only_follows_its_position_is_chosen() {
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec::with_default_timings()).expect("a cluster");
+    let client = cluster.client().await;
+    let session = client.session_builder().ttl(PATIENCE).label("standby").open().expect("in range");
+    let mut request = None;
+    let _holder =
+        holder_with_standby(&cluster, "k", || request = Some(session.lock("k").patient().begin()));
+    let mut positions = request.as_mut().unwrap().queue_positions(Duration::from_hours(1));
+    tokio::spawn(async move { while positions.next().await.is_some() {} });
+    until("it answers", || switch_over(&cluster, "k"));
 }
