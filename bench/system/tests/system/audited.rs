@@ -71,7 +71,7 @@ fn now() -> String {
 
 fn merged(cluster: &Cluster) -> Vec<Value> {
     save_logs(cluster);
-    let (code, text) = as_in_the_manual(cluster, "cat ", "");
+    let (code, text) = as_in_the_manual(cluster, "zcat ", "");
     assert_eq!(code, 0, "{text}");
     text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
 }
