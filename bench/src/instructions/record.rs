@@ -11,14 +11,14 @@ const TOLERANCE: f64 = 1.05;
 const fn record_of(load: Load) -> Counts {
     match load {
         Load::Alone => {
-            Counts { leader: 134_300.0, follower: 65_600.0, rust: 15_900.0, c: 21_700.0 }
+            Counts { leader: 134_300.0, follower: 65_600.0, rust: 15_400.0, c: 21_700.0 }
         }
-        Load::Tls => Counts { leader: 161_500.0, follower: 73_100.0, rust: 23_000.0, c: 28_800.0 },
+        Load::Tls => Counts { leader: 154_100.0, follower: 73_100.0, rust: 22_200.0, c: 27_700.0 },
         Load::Pipelined => {
             Counts { leader: 12_600.0, follower: 5_100.0, rust: 11_700.0, c: 14_800.0 }
         }
         Load::Connections => {
-            Counts { leader: 17_300.0, follower: 5_800.0, rust: 17_200.0, c: 25_300.0 }
+            Counts { leader: 17_300.0, follower: 5_800.0, rust: 16_400.0, c: 22_500.0 }
         }
     }
 }
