@@ -12,7 +12,12 @@ A lock is a lease: it is renewed in the background, and lost if this process, it
 network stops for too long. `async with` works too, and cancels the block when the lock is lost.
 
 All times are in seconds. Every object may be used by any thread, and under gevent by any
-greenlet. After a fork the parent keeps its locks, and the child opens a client of its own.
+greenlet. After a fork the parent keeps its locks, and the child opens a client of its own:
+inherited objects raise Closed. Clients and locks cannot be pickled or copied either.
+
+A normal exit closes all clients, and leaves a lock that a daemon thread uses to expire. Nothing is
+closed in a `multiprocessing` child, or on SIGTERM unless its handler calls `sys.exit()`. Like
+Ctrl-C, that exit cuts the work short, so the lock-delay follows.
 """
 
 from ._client import Client, connect, connect_async

@@ -62,7 +62,9 @@ def connect(
     cert, cert_key: the files with this client's certificate and its key
     access_token_file: the file with a token that identifies this client instead
     cluster: name or id of the only cluster to use
-    label: what others see as the holder; by default PROGRAM@HOST:PROCESS-ID
+    label: what others see as the holder; by default PROGRAM@HOST:PROCESS-ID, where PROGRAM is
+        the interpreter. Begin your own with your program's name and `@`: listings then name the
+        program, and it gets its own share of a busy cluster.
 
     For the default address and that of LEASEHOLD_ENDPOINTS, these default to the command line's
     variables: LEASEHOLD_CLUSTER and, unless the address names files, LEASEHOLD_CA, LEASEHOLD_CERT,
@@ -163,8 +165,10 @@ class Client(_library.HasHandle):
         on_release_request: called when another client asks for the lock
         on_wanted: called once when `Lock.wanted` becomes true, unless the lock is lost
 
-        Callbacks run in a thread of their own. With `async with` and `acquire_async` they run on the
-        event loop, and only there may they be an `async def`.
+        Callbacks get the lock as their first argument, and run in a thread of their own. With
+        `async with` and `acquire_async` they run on the event loop, and only there may they be an
+        `async def`. Nothing waits for them when the block or the program ends. `on_lost` may never
+        run if one of your calls raises LockLost first, so step down where you catch that.
 
         The threads and tasks of a client get an exclusive lock one after the other. So whoever asks
         for a key that it holds already waits for itself.

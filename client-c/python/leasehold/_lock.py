@@ -79,7 +79,19 @@ class Lock(_library.HasHandle):
 
     Threads and tasks may share one object. They use it one after the other, even if it is a shared
     lock or permits, and `wait` includes the wait for their turn. A thread or task that has acquired
-    the object already gets a RuntimeError.
+    the object already gets a RuntimeError. To hold a shared lock or permits together, each needs
+    its own object.
+
+    Leaving the block normally releases the lock, and raises LockLost if it was lost. An exception
+    that leaves the block counts as `abandon`, and gets a note if the lock was lost. One that you
+    catch inside the block, such as a timeout, is no failure: the lock is then released even if
+    other threads still work.
+
+    In `async with`, a loss cancels the task that has entered the block. So the reader of a
+    generator that yields inside the block may get a CancelledError. That task must not end while
+    the block is open, as a pytest fixture's may, because nothing could then stop the work. If it
+    does, the next `check` and the block's end raise a RuntimeError. To pass a lock between tasks,
+    use `acquire_async`, and stop the work in `on_lost`.
     """
 
     def __init__(

@@ -11,7 +11,9 @@ import (
 // outages of the cluster. Locks are exclusive by default, and are not reentrant.
 //
 // The context limits only the wait. The client renews the lock until you call [Lock.Release]. If
-// the wait ends first, the client withdraws the request in the background; Close waits for that.
+// the wait ends first, the client withdraws the request in the background, so that no unseen
+// grant keeps the key taken. Close waits up to 2 s for that. Only the gateway that got the request can
+// withdraw it, so if that crashes or stays unreachable, the key can stay taken for one TTL.
 func (c *Client) Lock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
 	return c.acquire(ctx, &want{key: key, ttl: c.config.TTL}, options)
 }

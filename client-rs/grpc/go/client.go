@@ -7,6 +7,21 @@
 //
 // The client renews the lock, and cancels the work's context if it cannot. A paused process can
 // still act too late, so send the fencing token with every write.
+//
+// # Failures
+//
+// These times hold for the default TTL of 15 s. They shrink with a shorter one, but a wait needs at
+// least 3 s to leave a frozen gateway. Each wait or watch checks its gateway by reading a key every 5 s.
+//
+//   - If a gateway stops, calls move to another one. A waiter joins the queue again at the back.
+//   - If a gateway or a connection freezes, renewals, releases and reads also go to the next address
+//     within a second, or over a new connection to the same one. Waits, TryLock and watches move after
+//     about 11 s.
+//   - If a gateway cannot reach a quorum, renewals try the others. Waits and watches move after about
+//     11 s if another gateway works, and otherwise stay.
+//   - If an address passes to another service, its replies count as failures, and calls move on.
+//   - If a quota or a limit is reached, waits and running watches try again until there is room.
+//   - If the cluster is restored or recreated, locks are lost. Waits continue, and watches get a Reset.
 package leasehold
 
 import (
@@ -27,18 +42,25 @@ import (
 )
 
 // Config holds the settings of a [Client]. The zero value connects to a gateway on this machine.
+//
+// The client ignores the LEASEHOLD_ variables. It follows HTTPS_PROXY and NO_PROXY, which it compares
+// with each gateway's name as written.
 type Config struct {
 	// Gateways lists gateways of one cluster, each as HOST:PORT. The default is 127.0.0.1:7450.
-	// The client uses every address of a host, and follows its changes.
+	// The client uses every address of a host, and follows its changes. With the default TTL, it
+	// looks each name up every 5 s, and every second while one of its addresses fails. If look-ups
+	// fail, hang or give wrong addresses, it goes on with the addresses that work.
 	Gateways []string
 	// TLS encrypts the connections, unless it is nil. If its ServerName is empty, each gateway's
-	// certificate must match that gateway's host.
+	// certificate must match that gateway's host. TLS also keeps the client out of another cluster
+	// that has inherited a gateway's address.
 	TLS *tls.Config
 	// AccessToken identifies the client. Surrounding white space is ignored. Without TLS, the
 	// access token is sent unencrypted.
 	AccessToken string
 	// AccessTokenFile names a file with the access token, in place of AccessToken. The client
-	// follows changes of the file, so it keeps its locks when the token is rotated.
+	// follows changes of the file, so it keeps its locks when the token is rotated. A call that
+	// still waits when the old token is withdrawn goes to the back of its queue.
 	AccessTokenFile string
 	// Label names this process in listings, in up to 128 bytes. The default is PROGRAM@HOST:PID.
 	Label string

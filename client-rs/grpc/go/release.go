@@ -25,6 +25,13 @@ func (l *Lock) Release() error { return l.releaseOnce() }
 // Another goroutine that has called Err on the lock or its context, or has read its token, may be in
 // the middle of a step. The lock then passes on in the background: when that goroutine has ended or
 // its next check has failed, or at the latest after the TTL.
+//
+// [Lock.Remaining] counts as a check too, as does Err of a context from [context.WithValue]. Done does
+// not count, and neither do contexts from [context.WithTimeout] or [context.WithCancel]. A pool's idle
+// worker looks like a busy one, and keeps the key for the TTL unless it checks again. On processors
+// other than x86-64 and ARM64, so does a goroutine that has ended.
+//
+// A lock-delay that is longer than [Lock.Remaining] begins only when the lock has expired.
 func (l *Lock) Abandon() error {
 	abandoned := newError(ErrReleased, "not_owner", "%v was abandoned", l)
 	abandoned.interrupts = true

@@ -12,7 +12,8 @@ import (
 // abandoned: see [Lock.Abandon].
 //
 // Run returns the error of work, joined with that of the release. So it matches [ErrLost] if the
-// lock was lost, even if work has not noticed.
+// lock was lost, even if work has not noticed. After a loss, [context.Cause] gives the reason for
+// the context of work, and for those derived from it.
 func (c *Client) Run(ctx context.Context, key string, work func(context.Context, *Lock) error,
 	options ...LockOption) error {
 	lock, err := c.Lock(ctx, key, options...)

@@ -52,22 +52,22 @@ def example():
     return re.search(r"```java\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)[1]
 
 
-def blocks(language, *pages):
-    """Returns the code blocks of pages of the manual."""
-    text = "".join((ROOT / "docs" / page).read_text() for page in pages)
+def blocks(language, page):
+    """Returns the code blocks of a page of the manual."""
+    text = (ROOT / "docs" / page).read_text()
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
 
 
 def write_spring_project(home, repository):
     """Puts the manual's examples for the adapters into one Spring Boot project."""
-    pages = ["use/shedlock.md", "use/spring-integration.md"]
+    page = "use/spring.md"
     parts = dict(re.findall(r"<([\w-]+)\.version>(.*?)<", (PACKAGE / "adapters/pom.xml").read_text()))
     parts["repositories"] = blocks("xml", "operate/install.md")[0].replace("/srv/maven", str(repository))
-    parts["dependencies"] = "".join(blocks("xml", *pages))
+    parts["dependencies"] = "".join(blocks("xml", page))
     (home / "pom.xml").write_text(PROJECT.format_map(parts))
     sources = home / "src/main/java/billing"
     sources.mkdir(parents=True)
-    for number, source in enumerate([APPLICATION, *blocks("java", *pages)]):
+    for number, source in enumerate([APPLICATION, *blocks("java", page)]):
         (sources / f"Part{number}.java").write_text(f"package billing;\n{source}")
 
 

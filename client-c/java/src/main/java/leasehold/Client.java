@@ -18,7 +18,9 @@ import java.util.function.Supplier;
  *
  * <p>A client installs no shutdown hook, because other threads and hooks may still be working under
  * its locks. It keeps renewing them until the JVM halts. Locks that you have not closed by then
- * pass on after their TTL, or at once under {@code leasehold guard}.
+ * pass on after their TTL, or at once under {@code leasehold guard}. The client works inside your
+ * own hooks. A child process that takes locks needs its own {@code leasehold guard}, because {@link
+ * ProcessBuilder} closes inherited descriptors.
  */
 public final class Client implements AutoCloseable {
     static final long CONFIRMATION_MILLIS = 5000;

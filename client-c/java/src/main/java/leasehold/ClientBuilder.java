@@ -14,6 +14,8 @@ import java.util.concurrent.FutureTask;
  * LEASEHOLD_CA}, {@code LEASEHOLD_CERT}, {@code LEASEHOLD_CERT_KEY} and {@code
  * LEASEHOLD_ACCESS_TOKEN_FILE}. The last three are ignored if you set a certificate or an access
  * token. An empty string or path turns a variable off.
+ *
+ * <p>If the path of a file is not ASCII, Java needs a UTF-8 locale, such as {@code LC_ALL=C.UTF-8}.
  */
 public final class ClientBuilder {
     private static final long TTL_MILLIS_MIN = 250;
@@ -139,7 +141,8 @@ public final class ClientBuilder {
 
     /**
      * Like {@link #connect}, but goes on in the background if no node answers in time. So a service
-     * can start during an outage, while invalid settings and a node's refusal still fail here.
+     * can start during an outage, while invalid settings and a node's refusal still fail here. An
+     * unresolved host name counts as an outage.
      *
      * @return the client, which you must close
      * @throws InterruptedException if the thread is interrupted

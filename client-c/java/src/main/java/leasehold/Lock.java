@@ -67,6 +67,10 @@ public final class Lock extends Hold implements AutoCloseable {
      * another one, which fails with {@link LockLostException} then. Cancelling that one frees no lock.
      * If the work's own future is cancelled or times out, its task may still run, so the key stays taken for the TTL.
      *
+     * <p>Apply {@code orTimeout}, {@code completeOnTimeout} and {@code exceptionally} only to the result
+     * of this method. Inside the work, they complete its future while its task goes on, and a future
+     * that gets a value releases the lock.
+     *
      * @param <R> the type of the result
      * @param <X> the work's checked exception
      * @param work what to compute under the lock
@@ -221,6 +225,9 @@ public final class Lock extends Hold implements AutoCloseable {
      * Like {@link #release}, but with the {@linkplain LockRequest#lockDelay lock-delay} if there is one,
      * because the work may have failed. It then does not wait. If an exception passes through try-with-resources or
      * {@code finally}, the lock is also not freed {@linkplain #abandon under another thread}.
+     *
+     * <p>To avoid the lock-delay after a success, end the block with {@link #release}. While other threads
+     * work under the lock, do not catch a timeout inside the block: the lock would be freed under them.
      *
      * @throws LockLostException if the lock had been lost, so that somebody else may have held it
      */

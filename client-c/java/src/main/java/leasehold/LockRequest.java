@@ -15,6 +15,9 @@ import java.util.function.Consumer;
  *     store.read(lock.token());
  * }
  * }</pre>
+ *
+ * <p>Each thread that holds or waits for the same shared lock or semaphore uses one session of your
+ * quota.
  */
 public final class LockRequest {
     /** For this long after its limit, a request may still take a key that is free. */

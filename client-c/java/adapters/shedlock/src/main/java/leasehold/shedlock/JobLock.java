@@ -20,7 +20,8 @@ import org.slf4j.LoggerFactory;
 
 /**
  * The lock of a running job. Any thread may use it. A loss interrupts the job's thread, and the end
- * of {@code lockAtMostFor} counts as one.
+ * of {@code lockAtMostFor} counts as one. If you call the provider's {@code lock} yourself, the end of
+ * {@code lockAtMostFor} interrupts nothing.
  *
  * <pre>{@code
  * JobLock lock = JobLock.current();

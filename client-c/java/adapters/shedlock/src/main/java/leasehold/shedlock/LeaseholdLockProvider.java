@@ -26,6 +26,11 @@ import org.slf4j.LoggerFactory;
  * and has {@code lockAtLeastFor} as its minimum hold. One key cannot do both, because a minimum
  * hold is also its lock's TTL: a short one would endanger a long job, and a long one would outlast
  * {@code lockAtMostFor} after a crash.
+ *
+ * <p>{@code lockAtLeastFor} counts from the grant, and {@code LockExtender} cannot shorten it. The
+ * cluster keeps it if it is from 1 second to a day; a higher {@code election-max-ms} raises that lower
+ * limit. Only this process keeps a shorter one, or one from {@code LockExtender}. That ends early if
+ * the process crashes or stops, or if an outage outlasts the TTL.
  */
 public final class LeaseholdLockProvider implements ExtensibleLockProvider, AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(LeaseholdLockProvider.class);
@@ -62,7 +67,8 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
      *
      * @throws LockException if the cluster is unavailable or refuses the request, if the thread is
      *     interrupted, or if the provider is closed
-     * @throws IllegalArgumentException if the cluster cannot keep {@code lockAtLeastFor}
+     * @throws IllegalArgumentException if the cluster cannot keep {@code lockAtLeastFor}, or if the
+     *     key has more than 512 bytes, including the prefix and {@code #at-least}
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {

@@ -18,6 +18,16 @@ import org.springframework.integration.leader.event.DefaultLeaderEventPublisher;
  * <p>Unlike Spring's {@code LockRegistryLeaderInitiator}, it does not poll. A loss at once
  * interrupts {@link Candidate#onGranted} and revokes the leadership. A leader that yields or stops
  * is revoked before its lock passes on. Both initiators use the same key for a role.
+ *
+ * <p>Spring's initiator lets two leaders overlap, because it releases the lock before it revokes the
+ * leader. It also notices a loss only at its next heartbeat, within 500 ms, and not while {@code
+ * onGranted} runs. Until then its {@code isLeader} stays true, even after a long pause. Under that
+ * initiator, get the fencing token from {@code registry.obtain(role).hold()} inside {@code onGranted}.
+ *
+ * <p>Here, the revocation runs on the same thread as {@code onGranted} and the listeners, so they must
+ * return or obey the interrupt. A term that ends inside {@code onGranted} has an {@code OnRevokedEvent},
+ * but no {@code OnGrantedEvent}. The initiator campaigns again 50 ms after a yield or a loss. If a
+ * callback of the candidate throws, it logs that, releases the lock, and waits 5 seconds.
  */
 public final class LeaseholdLeaderInitiator
         implements SmartLifecycle, DisposableBean, ApplicationEventPublisherAware {

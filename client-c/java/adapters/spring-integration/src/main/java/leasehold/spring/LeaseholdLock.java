@@ -21,6 +21,21 @@ import org.springframework.integration.support.locks.DistributedLock;
  * <p>A lost lock cannot be re-entered: {@code tryLock} returns false, and {@code lock} throws. That
  * is how Spring's {@code LockRegistryLeaderInitiator} learns of a loss. Failures to lock are {@link
  * CannotAcquireLockException}s, as in Spring's own registries.
+ *
+ * <p>If you come from the Redis or JDBC registry, also note:
+ *
+ * <ul>
+ *   <li>A TTL is ignored. The lock is renewed until you unlock it, and is free within the client's
+ *       TTL after a crash.
+ *   <li>Two locks of one name are equal, but not the same object, so do not synchronize on them.
+ *   <li>After {@code tryLock} has returned false for a lost lock, the next call locks anew. The
+ *       outermost {@code unlock} still throws {@link ConcurrentModificationException}.
+ *   <li>Unlocking or renewing a lock that the thread has not locked throws {@link
+ *       IllegalMonitorStateException}, as with JDBC. Redis's registry throws {@link
+ *       IllegalStateException}.
+ *   <li>In an outage, {@code tryLock} throws after its timeout, or after 10 seconds without one. Each
+ *       release waits up to 5 seconds.
+ * </ul>
  */
 public final class LeaseholdLock implements DistributedLock {
     private interface Attempt {

@@ -20,15 +20,13 @@ class ManualTest {
     @Test
     void theExamplesCompile(@TempDir Path dir) throws IOException {
         var arguments = new ArrayList<>(List.of("-proc:none", "-d", dir.toString()));
-        for (String page : List.of("use/shedlock.md", "use/spring-integration.md")) {
-            String text = Files.readString(Path.of(System.getProperty("manual"), page));
-            var block = BLOCK.matcher(text);
-            assertTrue(block.find(), page);
-            do {
-                Path source = dir.resolve(block.group(2) + ".java");
-                arguments.add(Files.writeString(source, block.group(1)).toString());
-            } while (block.find());
-        }
+        Path page = Path.of(System.getProperty("manual"), "use/spring.md");
+        var block = BLOCK.matcher(Files.readString(page));
+        assertTrue(block.find(), page.toString());
+        do {
+            Path source = dir.resolve(block.group(2) + ".java");
+            arguments.add(Files.writeString(source, block.group(1)).toString());
+        } while (block.find());
         var compiler = ToolProvider.getSystemJavaCompiler();
         assertEquals(0, compiler.run(null, null, null, arguments.toArray(String[]::new)));
     }
