@@ -86,13 +86,20 @@
  * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own. In each process,
  * opening the first client with TLS takes up to a tenth of a second, and a fork() waits for that.
  *
+ * STARVATION. If the library's thread stands still, you still learn that a lock has run out:
+ * leasehold_remaining_ns reads the clock, and leasehold_dispatch, leasehold_fd and leasehold_await_wanted
+ * have timers of their own.
+ *
  * SANDBOXES. TLS needs the system call getrandom. If a filter answers it with EPERM, the process aborts.
  *
  * LINKING. Both libraries define only names that begin with `leasehold_`, so they work beside a
- * program's own OpenSSL or AWS-LC. They allocate only with malloc, and have no destructors.
- * Programs that were built with an older 0.x header run with newer
- * libraries of the same soname. For ThreadSanitizer, link the shared library, and use the suppressions
- * in share/libleasehold/tsan.supp.
+ * program's own OpenSSL, AWS-LC or Rust libraries. They allocate only with malloc, and have no destructors.
+ * The static library works with GNU ld, LLD, gold and mold. Programs that were built with an older 0.x
+ * header run with newer libraries of the same soname.
+ *
+ * SANITIZERS. ThreadSanitizer cannot see the library's synchronisation, and reports false races. Link the
+ * shared library, and use the suppressions in share/libleasehold/tsan.supp: set
+ * TSAN_OPTIONS=suppressions=$(pkg-config --variable=tsan_suppressions leasehold).
  *
  * CRASHES. The locks of a program that dies pass on when their TTL is over. Start it as
  * `leasehold guard -- PROGRAM`, and they pass on at once; the program needs no change.
@@ -338,7 +345,8 @@ int leasehold_await(leasehold_lock lock, int64_t timeout_ms, leasehold_error *er
  * LEASEHOLD_LEASE_DEAD and LEASEHOLD_NOT_OWNER mean that the lock had been lost before, or its
  * session closed: somebody else may have held it meanwhile. After LEASEHOLD_DEADLINE the library
  * keeps trying. If you release a renewed lock within a fifth of its TTL of expiring, its lock-delay
- * follows, and the call waits for at most that fifth.
+ * follows, and the call waits for at most that fifth. If the lock-delay takes longer, the result can be
+ * LEASEHOLD_DEADLINE.
  *
  * Another thread may still be inside your handler with an event of this lock. Free what `user`
  * points to only when leasehold_dispatch has returned there. */

@@ -128,7 +128,8 @@ template <class Function, class... Arguments> Call begin_call(Function function,
 }
 
 // A lock, or a partition: Lock(leasehold_lock{event->source}). Its destructor does not wait. If an
-// exception destroys it, the work was interrupted, so the lock-delay follows.
+// exception destroys it, the work was interrupted, so the lock-delay follows. An exception that nobody
+// catches counts as a crash. A lock that is in use during a close passes on when this object is destroyed.
 class [[nodiscard]] Lock : public detail::Owner<leasehold_lock, leasehold_release, 0> {
 public:
     using Owner::Owner;

@@ -55,7 +55,7 @@ const DELAY_READ_MAX: Duration = Duration::from_millis(250);
 /// and then as lost. Any other tokio runtime that awaits the client's futures needs time enabled too.
 ///
 /// If the program ends right after the work, call `close` first: guards that were merely dropped may
-/// not have been released yet.
+/// not have been released yet. After thousands of dropped sessions, some keys can then stay taken for the TTL.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), leasehold::Error> {

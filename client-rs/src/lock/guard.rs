@@ -232,6 +232,10 @@ impl Guard {
     /// The task is woken at that end on any executor, even if the library's thread is stuck. Outside
     /// tokio, a helper thread on the task's own CPUs does that. The exception is a task that spins with
     /// `SCHED_FIFO`, if the library may not give the helper a higher priority: check `remaining` there.
+    /// `ulimit -r` sets the highest priority that it may give.
+    ///
+    /// Each new future sets a timer. That takes a mutex and, outside tokio, a few system calls once a
+    /// second. In a hot loop, pin one future and keep it.
     pub fn lost(&self) -> impl Future<Output = LossCause> + Send + 'static {
         self.monitor.lost()
     }
@@ -431,7 +435,10 @@ impl Guard {
     /// long as the lease lives.
     ///
     /// It fails with the kind `Lost` only if the lock was lost before. Within a fifth of the TTL of expiring, the
-    /// lock-delay follows all the same, because you may have stopped for lack of time.
+    /// lock-delay follows all the same, because you may have stopped for lack of time. The call then waits for at
+    /// most that fifth, and can fail with `deadline` if the lock-delay takes longer. A lock with a fixed TTL gets
+    /// an ordinary release, however late. So does work that succeeds under `run` or a group's `run_until` while
+    /// its lock is valid.
     pub async fn release(mut self) -> Result<(), Error> {
         let (waiter, answer) = oneshot::channel();
         self.start_release(Some(waiter));
