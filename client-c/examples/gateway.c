@@ -1,4 +1,4 @@
-/* A trading gateway with a hot standby.
+/* An order router with a hot standby.
  *
  * Start any number of these. One of them leads and sends orders; the others are connected and wait.
  * When the leader dies, hangs or is cut off, the next one takes over when the lease has run out.

@@ -1,4 +1,4 @@
-//! A trading gateway with a hot standby. Start any number of these: one leads and sends orders, and
+//! An order router with a hot standby. Start any number of these: one leads and sends orders, and
 //! the others wait.
 //!
 //! `[TTL_MS=250] [HEALTH_FILE=/run/gateway/healthy] gateway CLUSTER-ADDRESS EXCHANGE-PORT NAME [preferred]`

@@ -1,4 +1,25 @@
 -- Lets PostgreSQL 13 or newer refuse clients whose lock has passed to somebody else. Load this once.
+--
+-- The function keeps no state in the connection. Only a call that raises the fence blocks others. Its limits:
+--
+-- Waits. A call gives up with lock_not_available after your lock_timeout, or else after a minute.
+--
+-- Roles. A successor ends the stuck transactions of earlier holders, even in COPY. A role may end the connections
+-- that have logged in as it does, also after SET ROLE, unless they are a superuser's. If the holders log in with
+-- different roles, grant them pg_signal_backend, or set idle_in_transaction_session_timeout. Otherwise the
+-- successor gets a warning, and waits for the earlier transactions.
+--
+-- PgBouncer. A successor needs a free connection of the pool, so set idle_transaction_timeout if a frozen holder
+-- can take them all. If a stuck transaction ends just when the function ends it, the pool may have given its
+-- connection to another client, whose query then fails.
+--
+-- REPEATABLE READ and SERIALIZABLE. A call fails with "could not serialize access" if the fence has risen since
+-- the transaction began. A call that would raise the fence also fails if it is not the transaction's first write,
+-- or if any other transaction has committed meanwhile. Retry as usual. To avoid the second case, first call the
+-- function by itself under READ COMMITTED.
+--
+-- Many resources. A transaction takes up to three advisory locks for each, which count against
+-- max_locks_per_transaction.
 
 CREATE TABLE IF NOT EXISTS fences (
     resource text PRIMARY KEY,

@@ -4,8 +4,10 @@
 # The command gets the content on its standard input, and prints the new one. Without a command, this
 # prints the content, also outside a lock. Needs curl 7.87 or later.
 #
-# The object's first line, "fence: NUMBER", is the lowest token that is still accepted. It is no
-# metadata, because If-Match compares ETags, and those change only with the object's bytes.
+# The object's first line, "fence: NUMBER", is the lowest token that is still accepted. S3 cannot
+# compare tokens, but it can refuse an upload if the object's ETag has changed. So each holder first
+# raises the fence, which makes an earlier holder's upload fail. A fence in metadata would not change
+# the ETag: that upload would succeed if the new holder had only read, or had written the same bytes.
 set -euo pipefail
 url=$1
 shift

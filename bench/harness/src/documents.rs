@@ -12,17 +12,10 @@ const NOT_RUN: (&str, &str) = ("<!-- not run: ", " -->");
 pub const TESTED_ELSEWHERE: &[&str] = &[
     "docs/start/migrating.md",
     "docs/start/tutorial.md",
-    "docs/fencing/file.md",
-    "docs/fencing/postgresql.md",
-    "docs/fencing/redis.md",
-    "docs/fencing/s3.md",
-    "docs/fencing/your-service.md",
-    "docs/recipes/cron-job.md",
-    "docs/recipes/deployments.md",
+    "docs/fencing/README.md",
     "docs/recipes/hot-standby.md",
-    "docs/recipes/kept-locks.md",
-    "docs/recipes/limited-workers.md",
-    "docs/recipes/stream-consumer.md",
+    "docs/recipes/jobs.md",
+    "docs/recipes/streams.md",
     "docs/use/go.md",
     "docs/use/grpc.md",
     "docs/use/low-latency.md",
@@ -118,6 +111,20 @@ impl Document {
         blocks
     }
 
+    /// Returns the section under a heading of the second level, with its subsections. The title, with its `# `,
+    /// names the part before the first such heading. Blocks keep their line numbers.
+    pub fn section(&self, heading: &str) -> Option<Self> {
+        let mut lines_before = 0;
+        for section in self.text.split("\n## ") {
+            if section.lines().next() == Some(heading) {
+                let text = "\n".repeat(lines_before) + section;
+                return Some(Self { path: self.path.clone(), text });
+            }
+            lines_before += section.split('\n').count();
+        }
+        None
+    }
+
     /// Returns the text without code blocks.
     fn prose(&self) -> String {
         self.text.split("```").step_by(2).collect()
@@ -164,5 +171,19 @@ mod tests {
             (Some("why"), "f.md:4")
         );
         assert_eq!(blocks[1].not_run, None);
+    }
+
+    #[test]
+    fn a_section_has_only_its_own_blocks() {
+        let text = "# T\n```\n```\n## A\n```\n```\n### B\n```\n```\n\n## A too\n```\n```\n";
+        let document = Document { path: "f.md".to_owned(), text: text.to_owned() };
+        let places = |heading: &str| -> Vec<String> {
+            let blocks = document.section(heading).expect("it is there").blocks();
+            blocks.into_iter().map(|block| block.place).collect()
+        };
+        assert_eq!(places("# T"), ["f.md:2"]);
+        assert_eq!(places("A"), ["f.md:5", "f.md:8"]);
+        assert_eq!(places("A too"), ["f.md:12"]);
+        assert!(document.section("B").is_none());
     }
 }

@@ -1,5 +1,6 @@
 //! The pages in `docs/recipes`. The hot standby and the stream consumer are built and run as their
-//! pages say. The other pages quote files that have their own tests.
+//! pages say. The jobs quote files that have their own tests. `server/deploy/tests` runs their
+//! units and manifests.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,15 +14,46 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{command, installed, is_installed, lib_dir, package_dir, run};
 
+/// The sections of `docs/recipes/jobs.md` that quote a file.
+const QUOTED: [(&str, &str); 4] = [
+    ("Retry on another machine", "docs/recipes/nightly.sh"),
+    ("Limit the number of workers", "docs/recipes/worker.sh"),
+    ("Run one deployment at a time", "docs/recipes/deploy.sh"),
+    ("Keep a lock until somebody wants it", "client-rs/examples/accounts.rs"),
+];
+
 fn read(path: &str) -> String {
     fs::read_to_string(documents::root().join(path)).expect("the file exists")
 }
 
-/// Returns the runnable blocks of a page below `docs`.
-fn blocks(page: &str) -> Vec<Block> {
+/// Reads a page below `docs`.
+fn document(page: &str) -> Document {
     let path = format!("docs/{page}.md");
-    let blocks = Document { text: read(&path), path }.blocks().into_iter();
+    Document { text: read(&path), path }
+}
+
+fn runnable(document: &Document) -> Vec<Block> {
+    let blocks = document.blocks().into_iter();
     blocks.filter(|block| block.not_run.is_none() && block.language != "text").collect()
+}
+
+/// Returns the runnable blocks of a page.
+fn blocks(page: &str) -> Vec<Block> {
+    runnable(&document(page))
+}
+
+/// Returns the runnable blocks of a section.
+fn section(page: &str, heading: &str) -> Vec<Block> {
+    let section = document(page).section(heading);
+    runnable(&section.unwrap_or_else(|| panic!("no {heading:?} in {page}")))
+}
+
+fn standby() -> [Block; 3] {
+    section("recipes/hot-standby", "Write a minimal standby in C").try_into().expect("3 blocks")
+}
+
+fn consumer() -> [Block; 2] {
+    section("recipes/streams", "Share a stream among workers").try_into().expect("2 blocks")
 }
 
 /// Returns a page's command, in the environment of a user who has installed everything.
@@ -90,19 +122,20 @@ impl Drop for Terminal {
 }
 
 #[test]
+fn the_recipes_have_no_untested_block() {
+    let jobs = blocks("recipes/jobs");
+    let programs = jobs.iter().filter(|block| !["ini", "yaml"].contains(&block.language.as_str()));
+    assert_eq!(programs.count(), QUOTED.len());
+    assert_eq!(blocks("recipes/hot-standby").len(), standby().len());
+    assert_eq!(blocks("recipes/streams").len(), consumer().len());
+}
+
+#[test]
 fn pages_quote_tested_files() {
-    let pages: [(&str, &[&str]); 4] = [
-        ("cron-job", &["docs/recipes/nightly.sh", "docs/recipes/nightly.py"]),
-        ("limited-workers", &["docs/recipes/worker.sh"]),
-        ("deployments", &["docs/recipes/deploy.sh"]),
-        ("kept-locks", &["client-rs/examples/accounts.rs"]),
-    ];
-    for (page, files) in pages {
-        let blocks = blocks(&format!("recipes/{page}"));
-        assert_eq!(blocks.len(), files.len(), "{page}");
-        for (block, file) in blocks.iter().zip(files) {
-            assert!(read(file).contains(&block.text), "{} differs from {file}", block.place);
-        }
+    for (heading, file) in QUOTED {
+        let found = section("recipes/jobs", heading);
+        assert_eq!(found.len(), 1, "{heading}");
+        assert!(read(file).contains(&found[0].text), "{} differs from {file}", found[0].place);
     }
     let quoted = blocks("use/low-latency");
     for (block, file) in [(0, "client-c/examples/pinned.c"), (2, "client-rs/examples/glommio.rs")] {
@@ -118,7 +151,7 @@ fn slow_the_standby_takes_over_after_a_crash_and_a_pause() {
     if !is_installed("pkg-config") {
         return;
     }
-    let [source, compile, start] = &blocks("recipes/hot-standby")[..] else { panic!("3 blocks") };
+    let [source, compile, start] = &standby();
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     fs::write(cluster.path().join("standby.c"), &source.text).expect("writable");
@@ -145,7 +178,7 @@ fn slow_python_consumers_store_each_record_once() {
     if !is_installed("python3") {
         return;
     }
-    let [source, start] = &blocks("recipes/stream-consumer")[..] else { panic!("2 blocks") };
+    let [source, start] = &consumer();
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     fs::write(cluster.path().join("consumer.py"), &source.text).expect("writable");

@@ -108,17 +108,18 @@ pub(super) const RECIPES: &[Recipe] = &[
 /// Saves the programs that exist only on the manual's pages.
 pub(super) fn save_programs(dir: &Path) {
     let save = |name: &str, text: &str| fs::write(dir.join(name), text).expect("writable");
-    save("standby.c", &first_block("hot-standby"));
-    save("consumer.py", &first_block("stream-consumer"));
-    let crontab = first_block("cron-job");
+    save("standby.c", &first_block("hot-standby", "Write a minimal standby in C"));
+    save("consumer.py", &first_block("streams", "Share a stream among workers"));
+    let crontab = first_block("jobs", "Run a cron job on one machine");
     let (_, job) = crontab.rsplit_once('*').expect("a schedule");
     // A round is shorter than the minimum hold, so each has its own key.
     let job = job.replace("jobs/backup", "jobs/$ROUND");
     save("cron.sh", &job.replace("/usr/local/bin/backup", "echo worked"));
 }
 
-fn first_block(page: &str) -> String {
+fn first_block(page: &str, heading: &str) -> String {
     let path = format!("docs/recipes/{page}.md");
     let text = fs::read_to_string(root().join(&path)).expect("the page exists");
-    Document { path, text }.blocks().swap_remove(0).text
+    let section = Document { path, text }.section(heading).expect("the section exists");
+    section.blocks().swap_remove(0).text
 }

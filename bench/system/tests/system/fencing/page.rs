@@ -7,9 +7,10 @@ use std::path::PathBuf;
 
 use leasehold_harness::documents::{self, Block, Document};
 
-/// The pages in `docs/fencing`, and how many commands of each the tests run.
-const PAGES: [(&str, usize); 5] =
-    [("postgresql", 1), ("redis", 1), ("s3", 1), ("file", 1), ("your-service", 2)];
+/// The page of the recipes, below `docs`.
+pub(crate) const FENCING: &str = "fencing/README.md";
+/// How many of its commands the tests run.
+const COMMANDS: usize = 6;
 
 /// Returns the directory of the recipes.
 pub(crate) fn recipes() -> PathBuf {
@@ -24,10 +25,8 @@ fn document(name: &str) -> Document {
 
 /// Returns the code blocks of a section.
 pub(crate) fn section(name: &str, heading: &str) -> Vec<Block> {
-    let Document { path, text } = document(name);
-    let found = text.split("\n## ").find(|section| section.lines().next() == Some(heading));
-    let text = found.unwrap_or_else(|| panic!("no {heading:?} in {path}")).to_owned();
-    Document { path, text }.blocks()
+    let section = document(name).section(heading);
+    section.unwrap_or_else(|| panic!("no {heading:?} in {name}")).blocks()
 }
 
 /// Returns the only command of a section.
@@ -36,12 +35,6 @@ pub(crate) fn command(name: &str, heading: &str) -> String {
     let commands: Vec<Block> = blocks.filter(|block| block.language == "sh").collect();
     assert_eq!(commands.len(), 1, "{heading}: {commands:?}");
     commands[0].text.clone()
-}
-
-/// Returns the commands of a page in `docs/fencing`.
-pub(crate) fn commands(page: &str) -> Vec<String> {
-    let blocks = document(&format!("fencing/{page}.md")).blocks().into_iter();
-    blocks.filter(|block| block.language == "sh").map(|block| block.text).collect()
 }
 
 /// The text without indentation and the marks of comments.
@@ -63,11 +56,8 @@ fn the_code_in_the_page_is_what_is_tested() {
     let files = files.chain(clients.map(|file| documents::root().join(file)));
     let tested: Vec<String> =
         files.map(|file| plain(&fs::read_to_string(file).expect("UTF-8"))).collect();
-    let mut blocks = Vec::new();
-    for (page, count) in PAGES {
-        assert_eq!(commands(page).len(), count, "{page}");
-        blocks.extend(document(&format!("fencing/{page}.md")).blocks());
-    }
+    let blocks = document(FENCING).blocks();
+    assert_eq!(blocks.iter().filter(|block| block.language == "sh").count(), COMMANDS);
     let programs = blocks.iter().filter(|block| !["sh", "text"].contains(&&*block.language));
     let mut languages = BTreeSet::new();
     for Block { place, language, text, .. } in programs {
@@ -75,5 +65,5 @@ fn the_code_in_the_page_is_what_is_tested() {
         assert!(found, "{place} is in no file, word for word:\n{text}");
         languages.insert(language.as_str());
     }
-    assert!(languages.into_iter().eq(["c", "lua", "rust", "sql"]));
+    assert!(languages.into_iter().eq(["c", "rust", "sql"]));
 }

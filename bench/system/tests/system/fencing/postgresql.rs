@@ -274,7 +274,7 @@ fn the_function_fences() {
     let Some(mut accounts) = Accounts::start("balance.sql", "withdraw.sql") else { return };
     table::check(&mut accounts);
     let postgres = accounts.postgres;
-    let recipe = Recipe::of("postgresql").setting("PGHOST", postgres.socket_dir());
+    let recipe = Recipe::of("PostgreSQL").setting("PGHOST", postgres.socket_dir());
     recipe.setting("PGUSER", "postgres").fences(&cluster(), "accounts/42 has passed on");
     assert_eq!(postgres.ask("SELECT balance FROM accounts WHERE id = 42"), "-100");
 }

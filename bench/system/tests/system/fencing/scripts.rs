@@ -81,7 +81,7 @@ fn a_file_fences() {
     let dir = tempfile::tempdir().expect("a directory");
     let shared = dir.path().to_str().expect("UTF-8");
     Script::check(|item| script("file.sh", dir.path(), &format!("{shared}/{item}")));
-    let recipe = Recipe::of("file").with("/shared", shared);
+    let recipe = Recipe::of("A shared file").with("/shared", shared);
     recipe.fences(&cluster(), "has passed on");
     let show = script("file.sh", dir.path(), "plan").run();
     assert_eq!(show.text(), "water the plants\n");
@@ -146,7 +146,7 @@ fn an_object_fences() {
     Script::check(|item| script("s3.sh", dir.path(), &format!("{url}/bucket/{item}")));
 
     assert!(put("bucket/today", "from before the recipe\n"));
-    let recipe = Recipe::of("s3").with("https://s3.example.com", &url);
+    let recipe = Recipe::of("S3").with("https://s3.example.com", &url);
     let recipe = CREDENTIALS.iter().fold(recipe, |recipe, (name, it)| recipe.setting(name, it));
     recipe.setting("AWS_SESSION_TOKEN", "").fences(&cluster(), "has passed on");
     let show = script("s3.sh", dir.path(), &format!("{url}/bucket/today")).run();

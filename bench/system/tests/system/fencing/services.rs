@@ -47,7 +47,7 @@ fn redis_fences() {
         let refused = Redis(addr).run(0, &[token, "1"]).text();
         assert!(refused.contains("expected TOKEN or TOKEN:FLOOR"), "{token:?}: {refused}");
     }
-    let recipe = Recipe::of("redis").with("redis-cli", &format!("redis-cli -p {}", addr.port()));
+    let recipe = Recipe::of("Redis").with("redis-cli", &format!("redis-cli -p {}", addr.port()));
     assert_eq!(recipe.fences(&cluster(), "FENCED token"), "900\n");
 }
 
@@ -91,12 +91,9 @@ fn the_service_fences_and_pays_once() {
     }
 
     let cluster = cluster();
-    let at = |index| {
-        Recipe::new(page::commands("your-service").remove(index))
-            .with("127.0.0.1:8080", &addr.to_string())
-    };
-    at(0).fences(&cluster, "refused: the lock has passed on");
-    let pay = at(1);
+    let at = |heading: &str| Recipe::of(heading).with("127.0.0.1:8080", &addr.to_string());
+    at("Your own service").fences(&cluster, "refused: the lock has passed on");
+    let pay = at("Services that cannot check fencing tokens");
     for answer in ["paid\n", "was paid before\n"] {
         let output = pay.run(&cluster).text();
         assert!(output.starts_with(answer), "{output}");

@@ -95,9 +95,9 @@ impl Recipe {
         Self { text, settings: Vec::new() }
     }
 
-    /// Returns the first command of a page in `docs/fencing`.
-    pub(crate) fn of(name: &str) -> Self {
-        Self::new(page::commands(name).remove(0))
+    /// Returns the command of a section of `docs/fencing/README.md`.
+    pub(crate) fn of(heading: &str) -> Self {
+        Self::new(page::command(page::FENCING, heading))
     }
 
     /// Changes an address or a path of the document into one of the test.

@@ -113,7 +113,14 @@ final class Relay {
         return partitions.stream().map(it -> new TopicPartition(topic, it.partition())).toList();
     }
 
-    /** Runs until the lock is lost or Kafka reports an error. */
+    /**
+     * Runs until the lock is lost or Kafka reports an error. The order of the first steps matters.
+     * The lock comes first, because a standby that initialised its producer would fence the leader.
+     * Initialising fences the former leader, and settles its open transaction. Until then, it could
+     * still move the offsets. If the lock is still held afterwards, every later leader will
+     * initialise later, and fence this one. A former leader that initialises last stops at that
+     * check, but has fenced the true leader, which therefore starts over after any error.
+     */
     private void lead(Lock lock, List<TopicPartition> partitions) {
         report("leads with fencing token " + lock.token());
         producer.initTransactions(); // fences all earlier producers, even those of later leaders
@@ -134,7 +141,10 @@ final class Relay {
         }
     }
 
-    /** Commits the results together with the offsets of their input. */
+    /**
+     * Commits the results together with the offsets of their input. A header of each result has its
+     * writer's fencing token, which never falls within a partition.
+     */
     void write(ConsumerRecords<String, String> records, long token) {
         producer.beginTransaction();
         for (var record : records) {
