@@ -1,4 +1,4 @@
-"""A stand-in for the exchange of the example order routers. It accepts orders only from the newest leader.
+"""A mock exchange for the example order routers. It accepts orders only from the newest leader.
 
 Usage: python3 exchange.py PORT
 """
