@@ -5,7 +5,16 @@
 #
 # Usage: [TIMEOUT=SECONDS] [SKIP_STOPZ=1] rollout.sh [--check] [OPTIONS OF KUBECTL, such as -n NAMESPACE]
 #
-# With --check, it restarts nothing, and fails if a pod lacks the StatefulSet's last change.
+# With --check, it restarts nothing, and fails if a pod lacks the StatefulSet's last change. It compares
+# pod templates, so it misses a changed config.toml.
+#
+# Pods that are not ready go first. If a step takes longer than TIMEOUT, by default 300 seconds, the script exits
+# with 1; fix the cause, and run it again. If too few pods run for a quorum, it replaces all outdated pods at
+# once. If they run but none is ready, delete them yourself.
+#
+# It needs `get` and `list` on pods, StatefulSets and disruption budgets, `get` on pods/proxy, `create` on
+# pods/eviction, and `delete` on pods to replace all at once. Set SKIP_STOPZ=1 if the API server cannot reach
+# port 7402.
 set -euo pipefail
 name=leasehold timeout=${TIMEOUT:-300} only_check=
 if [ "${1:-}" = --check ]; then only_check=1 && shift; fi

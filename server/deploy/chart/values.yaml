@@ -1,4 +1,7 @@
-# The chart makes no Secrets. `leaseholdd init --kubernetes NAMESPACE` writes them, and a file with this value:
+# In a parent chart, put these values under `leasehold:`, including `members`.
+#
+# The chart makes no Secrets, so tools may render it again at each sync. `leaseholdd init --kubernetes NAMESPACE`
+# writes them, and the file kubernetes/values.yaml with this value:
 
 # Number of pods. It does not change the cluster's members; `leasehold member` does. Without it, a new
 # cluster gets three pods, and the upgrade of a larger one fails.
@@ -61,11 +64,16 @@ networkPolicy:
     - podSelector: {}
 
 # Any other setting of an object. The keys are `all`, `pods` for every pod template, a kind, or KIND/NAME; they
-# apply in this order. Maps are merged, and so are lists whose items have names. `$delete` removes a key.
+# apply in this order. Maps are merged, and so are lists whose items have names. Other lists are replaced, and
+# `$delete` removes a key. Change the containers `leaseholdd`, `leasehold` and `leasehold-grpc` under their own
+# objects, because `pods` would add them to every pod. `helm template` shows the result.
+#
+# This example lets OpenShift choose the user, and suits a namespace with a memory quota:
 #
 #   merge:
 #     pods:
 #       metadata: { annotations: { sidecar.istio.io/inject: "false" } }
+#       spec: { securityContext: { runAsUser: $delete, runAsGroup: $delete, fsGroup: $delete } }
 #     Deployment/leasehold-ops:
 #       spec: { template: { spec: { containers: [{ name: leasehold, resources: { limits: { memory: 256Mi } } }] } } }
 merge: {}

@@ -62,9 +62,9 @@ def built(pattern):
 
 
 def manual(page, heading, block=0):
-    """Returns a block of code below a heading, or else counted from the top of the page."""
+    """Returns a block of code below a heading."""
     text = (ROOT / f"docs/{page}.md").read_text()
-    section = text.split(f"\n## {heading}\n")[1] if heading else text
+    section = text.split(f"\n## {heading}\n")[1]
     return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[block]
 
 

@@ -137,7 +137,7 @@ class Containers(WithPodman):
         doctor = ["exec", PODS[1], "leaseholdd", "doctor"]
         until("all is well", lambda: self.podman(*doctor, code=None).count("the same secret") == 3)
 
-        # A lost volume, as docs/operate/kubernetes.md#change-a-cluster-on-kubernetes handles it.
+        # A lost volume, as docs/operate/kubernetes.md#replace-a-lost-volume handles it.
         self.delete_pod(PODS[2])
         shutil.rmtree(self.home / PODS[2])
         self.start_pod(PODS[2])

@@ -16,7 +16,7 @@ LAST, LAST_IMAGE = "d7bb92dc", "localhost/leasehold:last"
 APP_IMAGE = "localhost/scheduler:1"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
-PAGE, RECIPES = "operate/kubernetes", "recipes/kubernetes"
+PAGE, RECIPES = "operate/kubernetes", "recipes/jobs"
 
 
 def manual(page, heading, block=0):
@@ -346,7 +346,7 @@ class RealKubernetes(WithPodman):
             return self.kubectl(f"logs -l {selector}", code=None)
 
         self.deploy_the_scheduler()
-        job = manual(RECIPES, "Run a CronJob once").replace("0 3 * * *", "* * * * *")
+        job = manual(RECIPES, "Run a Kubernetes CronJob once").replace("0 3 * * *", "* * * * *")
         self.kubectl("create -f -", input=f"{job}---\n{job.replace('name: nightly', 'name: twin')}")
         jobs = "batch.kubernetes.io/job-name"
 
@@ -360,7 +360,7 @@ class RealKubernetes(WithPodman):
         self.kubectl("delete cronjobs --all")
 
     def deploy_the_scheduler(self):
-        deployment = manual(RECIPES, "Elect one leader among a Deployment's pods")
+        deployment = manual(RECIPES, "Run a leader on Kubernetes")
         self.kubectl("create -f -", input=deployment.replace(IMAGE, APP_IMAGE))
         self.await_one_scheduler()
 
@@ -390,7 +390,7 @@ class RealKubernetes(WithPodman):
         """A Service refuses connections until it selects a pod."""
         self.kubectl("create service clusterip late --tcp=7400")
         late = "env: [{ name: LEASEHOLD_ENDPOINTS, value: 'late:7400' }]\n              envFrom:"
-        self.kubectl("create -f -", input=manual(RECIPES, "Run a CronJob once").replace("envFrom:", late))
+        self.kubectl("create -f -", input=manual(RECIPES, "Run a Kubernetes CronJob once").replace("envFrom:", late))
         self.kubectl("create job early --from=cronjob/nightly")
         until("it runs", lambda: [pod["status"]["phase"] for pod in self.pods("job-name=early")] == ["Running"])
         time.sleep(3)

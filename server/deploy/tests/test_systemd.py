@@ -8,7 +8,7 @@ from rig import WithPodman, manual, run, until
 
 HOSTS = ["app-a", "app-b"]
 NODE = "lock-a"
-PAGE = "recipes/systemd"
+PAGE = "recipes/jobs"
 UNITS = "/etc/systemd/system"
 
 
@@ -27,7 +27,7 @@ class Recipes(WithPodman):
         self.on(NODE, "leaseholdd open --dir prod")
         shutil.copy(Path(__file__).with_name("scheduler.pl"), self.shared)
         for host in HOSTS:
-            self.on(host, manual(PAGE, None))
+            self.on(host, manual(PAGE, "Prepare a machine for systemd"))
             self.on(host, "install scheduler.pl /usr/local/bin/scheduler")
             for job in ["report", "backup"]:
                 self.write(host, f"/usr/local/bin/{job}", f"#!/bin/sh\necho {host} >>/shared/{job}s\n")
@@ -68,7 +68,7 @@ class Recipes(WithPodman):
     def test_a_leader_and_its_standby(self):
         self.stop_node()
         for host in HOSTS:
-            self.write(host, f"{UNITS}/scheduler.service", manual(PAGE, "Run a leader and its standbys"))
+            self.write(host, f"{UNITS}/scheduler.service", manual(PAGE, "Run a leader under systemd"))
             self.on(host, "systemctl enable --now scheduler")
         self.start_node()
         leader, standby = self.await_leader()
@@ -122,7 +122,7 @@ class Recipes(WithPodman):
         self.on(host, "systemctl is-active scheduler")
 
     def test_a_timer(self):
-        timer, service = (manual(PAGE, "Run a job from a timer", block) for block in range(2))
+        timer, service = (manual(PAGE, "Run a job from a systemd timer", block) for block in range(2))
         self.stop_node()
         for host in HOSTS:
             self.write(host, f"{UNITS}/nightly.service", service)
@@ -143,7 +143,7 @@ class Recipes(WithPodman):
         self.assertIn("unreachable", self.journal(HOSTS[0], "nightly"))
 
     def test_a_crontab(self):
-        crontab = manual("recipes/cron-job", None).replace("0 3 * * *", "* * * * *").splitlines()
+        crontab = manual(PAGE, "Run a cron job on one machine").replace("0 3 * * *", "* * * * *").splitlines()
         for host in HOSTS:
             self.write(host, "/usr/sbin/sendmail", "#!/bin/sh\ncat >>/tmp/mail\n")
             variables = self.on(host, "cat /etc/reports/leasehold.env").splitlines()

@@ -1,4 +1,4 @@
-//! All certificates and the CA are replaced in the steps of docs/operate/rotate.md, while clients of both
+//! All certificates and the CA are replaced in the steps of docs/operate/certificates.md, while clients of both
 //! tenants lock and unlock, and hold locks throughout. No operation fails, and no lock is lost.
 
 use std::fs;
