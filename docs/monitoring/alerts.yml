@@ -261,6 +261,7 @@ groups:
           summary: "nobody waits to take {{ $labels.key }} over in {{ $labels.job }}"
 
       # A deployment of three candidates and a switch-over make four changes.
+      # This rule looks back, so it can go on firing while the cluster has no majority.
       - alert: LeaseholdUnstableLeader
         expr: |
           max by (job, key) (

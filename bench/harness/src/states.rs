@@ -1,4 +1,4 @@
-//! Compares a cluster with a row of the table of states in `docs/operate/sick-nodes.md#cluster-states`.
+//! Compares a cluster with a row of the table of states in `docs/operate/troubleshoot.md#cluster-states`.
 
 use crate::clock::Deadline;
 use crate::cluster::{Cluster, PATIENCE};
@@ -20,11 +20,11 @@ pub struct State {
 impl State {
     /// Reads the row that begins with `name`. Call it before the cluster gets into that state.
     pub fn begin(cluster: &Cluster, name: &str) -> Self {
-        let path = documents::root().join("docs/operate/sick-nodes.md");
+        let path = documents::root().join("docs/operate/troubleshoot.md");
         let page = std::fs::read_to_string(path).expect("the document");
         let row = page.lines().find(|line| line.starts_with(&format!("| {name} |")));
         let row = row.unwrap_or_else(|| {
-            panic!("no row {name:?} in docs/operate/sick-nodes.md#cluster-states")
+            panic!("no row {name:?} in docs/operate/troubleshoot.md#cluster-states")
         });
         let cells: Vec<_> = row.trim_matches('|').split(" | ").map(str::trim).collect();
         assert_eq!(cells.len(), 7, "{row}");
