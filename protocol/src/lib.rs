@@ -6,7 +6,8 @@
 //!
 //! Every body is an rkyv archive of flat types: explicit little-endian, 32-bit relative pointers,
 //! no alignment (see [`packed`]), no recursion. A body is validated (`bytecheck`) only after its
-//! length and its checksum were accepted. `docs/reference/protocol.md` describes it byte by byte.
+//! length and its checksum were accepted. The module `wire` describes it byte by byte, and
+//! `docs/reference/protocol.md` says what a client must do.
 #![no_std]
 #![deny(unsafe_code)]
 
@@ -44,4 +45,7 @@ pub mod shard;
 #[doc(hidden)]
 pub mod sorted;
 pub mod watch;
+#[doc = include_str!("wire.md")]
+#[allow(clippy::doc_markdown, reason = "the tables name fields without backticks")]
+pub mod wire {}
 pub mod work;

@@ -1,5 +1,5 @@
-//! The protocol and limits pages agree with the code: kinds, sizes, limits, key hashes and drawn
-//! frames are read from the pages and compared.
+//! `src/wire.md` and the protocol and limits pages agree with the code: kinds, sizes, limits, key
+//! hashes and drawn frames are read from the pages and compared.
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
@@ -15,14 +15,15 @@ use leasehold_protocol::{
 };
 use rkyv::Archived;
 
+const WIRE: &str = include_str!("../../src/wire.md");
+
 fn page(name: &str) -> String {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference");
     fs::read_to_string(folder.join(name)).unwrap()
 }
 
 /// Returns the rows of the table whose head is `head`, without backticks.
-fn table(head: &str) -> Vec<Vec<String>> {
-    let page = page("protocol.md");
+fn table(page: &str, head: &str) -> Vec<Vec<String>> {
     let mut lines =
         page.lines().skip_while(|line| !line.eq_ignore_ascii_case(head)).skip(2).peekable();
     assert!(lines.peek().is_some(), "no table {head}");
@@ -48,7 +49,7 @@ fn codes_ascend_and_names_lead_back_to_them() {
 
 #[test]
 fn the_table_of_kinds_is_that_of_the_code() {
-    let said: Vec<(u8, String)> = table("| kind | name | body | from |")
+    let said: Vec<(u8, String)> = table(WIRE, "| kind | name | body | from |")
         .iter()
         .map(|row| (row[0].parse().unwrap(), row[1].clone()))
         .collect();
@@ -89,7 +90,7 @@ fn the_sizes_of_types_are_those_of_the_code() {
         peer::{MemberEntry};
     }
     .into();
-    let said: BTreeMap<String, usize> = table("| type | bytes | fields |")
+    let said: BTreeMap<String, usize> = table(WIRE, "| type | bytes | fields |")
         .iter()
         .map(|row| (row[0].clone(), row[1].parse().unwrap()))
         .collect();
@@ -123,7 +124,8 @@ fn the_limits_are_those_of_the_code() {
         .collect();
     declared.sort_unstable();
     assert_eq!(declared, known.keys().collect::<Vec<_>>(), "every limit is in this test");
-    let said: BTreeMap<String, u64> = page("limits.md").split('|').filter_map(limit).collect();
+    let pages = page("limits.md") + WIRE;
+    let said: BTreeMap<String, u64> = pages.split('|').filter_map(limit).collect();
     assert_eq!(said, known);
 }
 
@@ -145,7 +147,8 @@ fn limit(cell: &str) -> Option<(String, u64)> {
 
 #[test]
 fn the_key_hashes_are_those_of_the_code() {
-    let rows = table("| key | hashed | CRC-32C | mixed | of 4 | of 5 | of 64 |");
+    let page = page("protocol.md");
+    let rows = table(&page, "| key | hashed | CRC-32C | mixed | of 4 | of 5 | of 64 |");
     assert!(rows.len() >= 9);
     for row in rows {
         let key = row[0].as_bytes();
@@ -162,9 +165,8 @@ fn the_key_hashes_are_those_of_the_code() {
 /// The blocks marked `bytes NAME` hold the golden frame NAME, at the offsets they say.
 #[test]
 fn the_drawn_frames_are_the_golden_ones() {
-    let page = page("protocol.md");
     let mut names = Vec::new();
-    for block in page.split("\n```bytes ").skip(1) {
+    for block in WIRE.split("\n```bytes ").skip(1) {
         let (name, rest) = block.split_once('\n').unwrap();
         let (lines, _) = rest.split_once("\n```").unwrap();
         let mut bytes = Vec::new();

@@ -174,7 +174,7 @@ fn announced_lengths_cost_nothing() {
 }
 
 /// Where the fields of an archived acquire lie, counted from the end of its frame (see
-/// `docs/reference/protocol.md`): offset and count of a list, four bytes each.
+/// `src/wire.md`): offset and count of a list, four bytes each.
 const VALUE_FROM_END: usize = 12;
 const KEY_FROM_END: usize = 45;
 const ACKS_FROM_END: usize = 53;
