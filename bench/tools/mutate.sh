@@ -1,8 +1,19 @@
 #!/usr/bin/env bash
 # Lets cargo-mutants break the functions that decide whether a lock is held, and lists what no test notices.
-# See docs/contributing/MUTANTS.md.
 #
-# Usage: mutate.sh [client|state|deadlines]...    without a name, all three
+# Usage: mutate.sh [client|state|deadlines]...    without a name, all three, in about an hour on two cores
+#
+#   client     validity, renewal and loss in the client's core
+#   state      grants, tokens and ends in the state machine
+#   deadlines  the leader's table of leases
+#
+# A second run tries only the survivors; delete target/mutate to try all again. Each survivor needs a test, except:
+#
+# - `<` becomes `<=` in `HoldCell::state` or `Core::extend`: a lock counts as at risk one nanosecond later.
+# - `Lease::next_event` ignores that the lease is closing: an unanswered close is given up sooner, but only once the
+#   lease has run out.
+# - `>` becomes `>=` in `pad_ms`: both branches give 5 there.
+# - `>` becomes `>=` in `State::serve`: the path for several keys also grants a single one.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 out=$PWD/target/mutate

@@ -460,7 +460,7 @@ mod tests {
         assert_eq!(own.access_token("a caller's").expect("valid").credential_files.token, None);
     }
 
-    /// CVE-2026-24308: a client logged its configuration with the secrets.
+    /// CVE-2026-24308 (`ZooKeeper`): a client logged its configuration with the secrets.
     #[test]
     fn a_configuration_shows_no_secret() {
         let shown = |text: &str| {

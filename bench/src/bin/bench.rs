@@ -1,6 +1,6 @@
 //! `bench`: load, latency and failover of real clusters on this machine.
 //!
-//! docs/reference/benchmarks.md describes the commands. Build with `--release`: the servers are taken from the
+//! docs/reference/benchmarks.md has the results. Build with `--release`: the servers are taken from the
 //! directory of this executable, or from the one that `LEASEHOLD_BIN_DIR` names.
 
 use std::fmt::Write as _;

@@ -1,4 +1,5 @@
 //! Failures of nodes and hosts: `failover`, `storm`, `sick` and `takeover silent`. Each run has a new cluster.
+//! In `failover`, the client has just been served, and keeps a lock with a TTL of 1 s.
 
 use std::io;
 use std::time::Duration;

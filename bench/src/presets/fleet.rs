@@ -1,5 +1,7 @@
 //! A fleet: many secured clients with one request each at a time, like the processes of a service. A run has their
-//! start, a steady load, and the death of the leader.
+//! start, a steady load, and the death of the leader. The clients know all nodes, and share one process and one
+//! certificate with the P-384 keys of `init`. They connect 50 at a time, and each takes one lock. The cost of that
+//! start is the nodes' processor time per client until `SETTLING` is over, minus what an idle cluster uses.
 
 use std::io;
 use std::time::Duration;

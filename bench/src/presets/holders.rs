@@ -1,4 +1,6 @@
-//! Crowds that keep locks or watch them: `renewals` and `watch`.
+//! Crowds that keep locks or watch them: `renewals` and `watch`. A watch's latency counts from when a change was due.
+//! A renewal's packets are the TCP segments of the whole machine, with bare acknowledgements. etcd's holders each
+//! keep a stream open.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The commands of `bench`: their options, cases and figures. docs/contributing/BENCHMARKS.md has their methods.
+//! The commands of `bench`: their options, cases and figures. See also docs/contributing/BENCHMARKS.md.
 
 pub mod costs;
 pub mod crash;

@@ -1,5 +1,9 @@
 //! What the others feel beside a busy program (`neighbours`), or while many sessions die (`deaths`): a light user's
 //! latency and, on Leasehold with fast failover, the locks of healthy holders and the takeovers of standbys.
+//!
+//! In `neighbours`, the nodes share one core. On the other, the busy program runs only while the light user is idle.
+//! With `encrypted`, both have the same identity. In `deaths`, etcd has its default settings, and nothing renews its
+//! leases: their TTLs are chosen so that they end as after a common death.
 
 use std::io;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
 //! Compares two versions in many scenarios, and reports what stays worse in the new one
-//! (docs/contributing/SCORECARD.md).
+//! (docs/contributing/BENCHMARKS.md#the-scorecard).
 //!
 //! `scenario` chooses what to run, `case` gives that to the runner, and `figures` and `prices` say what counts
 //! as worse. One run is short and noisy, so a figure is reported only if it is worse in each of several rounds.

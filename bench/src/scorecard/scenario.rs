@@ -70,15 +70,21 @@ impl Setting {
     }
 }
 
-/// The program beside the light user.
+/// The program beside the light user. `case` has the sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Crowd {
+    /// One client with many tasks, each of which locks and releases its own key in a loop.
     Tasks,
+    /// Many clients with such tasks, labelled like the processes of one program.
     Processes,
+    /// Clients that only keep their locks, with the shortest TTL.
     Holders,
+    /// Clients on a runtime that computing tasks keep busy.
     Busy,
     Contended,
+    /// Like `tasks`, with a large value in each lock.
     Values,
+    /// So few holders that they are the smaller tenant.
     FewHolders,
     Fleet,
 }
@@ -106,7 +112,7 @@ pub(super) enum Event {
     MassDeath,
     /// Many new clients arrive.
     Burst,
-    /// A process with many locks closes its client.
+    /// A process closes its client, which has 50,000 locks with a lock-delay, in 100 sessions with a TTL of 5 s.
     LargeClose,
     /// A burst has filled the node, which then restarts.
     FullRestart,

@@ -13,6 +13,30 @@
 //! `--no-kept` is given. The first seeds run twice, and both runs must have the same hash. Exit code
 //! 1 is a violation. Exit code 2 means that the invocation proves nothing, because some kind of fault
 //! never happened or the simulator itself is wrong.
+//!
+//! A seed selects the nodes, cores, shards, permissions, clients, timings and kinds of faults (`params`). One seed in
+//! six has slow hardware, and one in twelve has fast failover. The clients are users of the real library (`user`),
+//! misbehaving clients that speak the protocol directly (`client`), watchers, a client that floods the leader
+//! (`greedy`), and an operator who changes the members (`operator`).
+//!
+//! | What fails | How |
+//! |---|---|
+//! | Processes | Killed between any two steps; stopped; frozen together with their clocks |
+//! | Machines | Lose power, and any part of what was not synced; lose their disk |
+//! | Hosts | Fall silent; lose only their peers, or only their clients |
+//! | The network | Cut in one or both directions; slow; breaks and refuses connections; delivers old data later |
+//! | Disks | Slow, full or failing; rolled back to an old image, but only while the leaders live on |
+//! | Clocks | Run at different rates; wall clocks jump |
+//!
+//! In about one run of five, monotonic clocks misbehave too, and timing checks are off.
+//!
+//! Throughout a run, `witness` checks every answer against all nodes, and `logs`, `ledger` and `tables` compare the
+//! nodes. Then the faults end, and the cluster must heal: every shard serves, all nodes agree, and the members are
+//! those that the operator wanted. Half of the runs then destroy the cluster, and `restore` its last backup.
+//!
+//! Seeds also play scripted rounds, whose files have their cases and bounds: either `sickness` or `handover`, then
+//! `go_ahead`, `takeover` and `rejoin`, and in every fourth run `service`. `rejoin` needs fast hardware, and three or
+//! five nodes.
 
 mod asker;
 mod bounds;

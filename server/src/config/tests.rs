@@ -96,6 +96,8 @@ fn a_secret_that_others_could_know_is_refused() {
 }
 
 /// Every port and every mode.
+///
+/// GHSA-3wh4-j44w-pg92 (etcd): a setting counted on one port only.
 #[test]
 fn other_machines_connect_encrypted_or_by_decision() {
     for port in

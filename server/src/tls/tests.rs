@@ -215,8 +215,9 @@ fn a_stream_that_is_cut_short_is_an_error() {
     });
 }
 
-/// CVE-2021-37218, CVE-2020-7956, CVE-2019-9764: neither a client, nor a node of another cluster, nor
-/// anybody of another CA gets through to the peer port, or is taken for a peer.
+/// CVE-2021-37218, CVE-2020-7956 (Nomad), CVE-2021-37219, CVE-2019-9764 (Consul), CVE-2018-8012 (`ZooKeeper`):
+/// neither a client, nor a node of another cluster, nor anybody of another CA gets through to the peer port,
+/// or is taken for a peer.
 #[test]
 fn only_nodes_of_the_cluster_are_peers() {
     let (ca, other_ca) = (Authority::new(), Authority::new());
@@ -248,7 +249,7 @@ fn only_nodes_of_the_cluster_are_peers() {
     for (keys, why) in [
         (Some(ca.client("billing")), "not that of a node of this cluster"),
         (Some(ca.node("test")), "not that of a node of this cluster"),
-        // CVE-2026-24281: the name of the address stood in for that of the node.
+        // CVE-2026-24281 (ZooKeeper): the name of the address stood in for that of the node.
         (Some(ca.address()), "not that of a node of this cluster"),
         (Some(other_ca.client("billing")), "not signed by a CA"),
         (None, "has no certificate"),
@@ -428,7 +429,7 @@ fn unusable_keys_are_refused_with_the_reason() {
     let (ca, other_ca) = (Authority::new(), Authority::new());
     let (good, client) = (ca.node("prod"), ca.client("billing"));
     let missing = || Path::new("/no/such").to_owned();
-    // CVE-2024-2048: a certificate that is not a CA's is no trust anchor.
+    // CVE-2024-2048 (Vault): a certificate that is not a CA's is no trust anchor.
     let leaf = Files { ca: good.cert.clone(), ..good.clone() };
     let foreign = Files { ca: other_ca.0.path().join("ca.pem"), ..good.clone() };
     let other_key = Files { key: client.key.clone(), ..good.clone() };
@@ -533,7 +534,7 @@ fn hostile_records_end_a_stream() {
     }
 }
 
-/// CVE-2026-32283: a peer that changes its keys all the time.
+/// CVE-2026-32283 (Go): a peer that changes its keys all the time.
 #[test]
 fn hostile_key_changes_end_a_stream() {
     let ca = Authority::new();

@@ -115,14 +115,14 @@ async fn tenants() {
     let lock = session.lock("billing/run").await.expect("its own key");
 
     let backup = cluster.path().join("backup");
-    // CVE-2023-3300: what reading hid, listings and others showed.
+    // CVE-2023-3300 (Nomad): what reading hid, listings and others showed.
     for args in [
         &["get", "billing/run"][..],
         &["why", "billing/run"],
         &["ls", "billing/"],
         &["lock", "billing/run", "--", "true"],
         &["force-release", "billing/run", "--reason", "x", "--token", "1"],
-        // CVE-2017-5637, CVE-2025-58457: costly commands and backups were open to all.
+        // CVE-2017-5637, CVE-2025-58457 (ZooKeeper): costly commands and backups were open to all.
         &["sessions"],
         &["transfer-leader"],
         &["backup", "create", backup.to_str().expect("UTF-8")],
@@ -148,7 +148,7 @@ async fn tenants() {
     assert!(by_ops, "who forced it: {end:?}");
     drop(lock);
 
-    // CVE-2023-1782: a stranger was trusted because a follower had passed its request on.
+    // CVE-2023-1782 (Nomad), CVE-2018-16886 (etcd): a request had the rights of the node that passed it on.
     for id in cluster.ids() {
         let addr = cluster.addresses(id).client;
         for token in ["", "hidden", &token("nobody"), &token_hash(&token("ci"))] {
@@ -171,7 +171,7 @@ fn label(read: &KeyState) -> &str {
     &read.info.holders.first().expect("it is held").label
 }
 
-/// CVE-2021-28235, CVE-2024-8365, CVE-2025-1296: secrets in debug output, audit and events.
+/// CVE-2021-28235 (etcd), CVE-2024-8365 (Vault), CVE-2025-1296 (Nomad): secrets in debug output, audit and events.
 fn nodes_write_who_did_what_and_no_secret(cluster: &Cluster) {
     let secret = fs::read_to_string(cluster.secret_file()).expect("it has one");
     let events = || cluster.ids().flat_map(|id| audit(cluster, id));
@@ -255,7 +255,7 @@ async fn reload() {
     for id in [2, 3] {
         cluster.signal(id, Signal::HUP).expect("it runs");
     }
-    // CVE-2024-23944: a watch went on although its right was gone.
+    // CVE-2024-23944 (ZooKeeper): a watch went on although its right was gone.
     let ended = async {
         loop {
             if let Err(error) = watch.next().await.expect("an error comes first") {
@@ -286,7 +286,7 @@ fn audit(cluster: &Cluster, id: u64) -> Vec<Value> {
     lines.map(|line| serde_json::from_str(line).expect(line)).collect()
 }
 
-/// GHSA-vjg6-93fv-qv64: a client that is refused all the time must not hide that others were.
+/// GHSA-vjg6-93fv-qv64 (etcd): a client that is refused all the time must not hide that others were.
 #[test]
 fn a_noisy_client_hides_nobody_in_the_audit_trail() {
     const NOISE: u64 = 300;
@@ -334,7 +334,7 @@ fn with_certificate(cluster: &Cluster, keys: &Keys, name: &str) -> Command {
     command
 }
 
-/// CVE-2020-28053: who may read the state gets no private key with it.
+/// CVE-2020-28053 (Consul): who may read the state gets no private key with it.
 fn assert_no_private_key(cluster: &Cluster, keys: &Keys, status: &Output) {
     // The exit code also depends on the disks of this machine.
     assert!(status.json()["nodes"].is_array(), "{status:?}");

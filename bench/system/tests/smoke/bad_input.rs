@@ -103,6 +103,8 @@ fn every_bad_input_has_its_code_and_nothing_is_lost() {
 }
 
 /// A client that does not check the shards of its keys could otherwise hold one key in two shards.
+///
+/// CVE-2024-10975 (Nomad): a right was checked for one namespace and used in another.
 #[test]
 fn a_key_of_another_shard_among_several_is_refused_by_the_server() {
     const SHARDS: u32 = 2;

@@ -1,7 +1,6 @@
-//! Reported faults around leaders, reproduced on real processes (`docs/contributing/BUG_REPORTS.md`
-//! lists them): a bridge between two halves, a leader cut off with its clients, leadership
-//! transfers under load or to a dying node, requests that a deposed leader still has to answer, and
-//! overload. `LEASEHOLD_LONG=1` selects the long form.
+//! Other systems' faults around leaders, reproduced on real processes: a bridge between two halves, a leader
+//! cut off with its clients, leadership transfers under load or to a dying node, requests that a deposed
+//! leader still has to answer, and overload. `LEASEHOLD_LONG=1` selects the long form.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,8 +30,10 @@ fn actor(cluster: &Cluster, client: u32, nodes: &[u64], ttl_ms: u32) -> Actor {
     bare::actor(nodes.iter().map(|id| cluster.endpoint(*id)).collect(), client, ttl_ms)
 }
 
-/// B18: the old leader reaches only one node, the bridge. The bridge and two more nodes are a
+/// The old leader reaches only one node, the bridge. The bridge and two more nodes are a
 /// majority and must elect a leader, however often the old one contacts the bridge.
+///
+/// Reported in `databendlabs/openraft#2080`: a leader that reaches one node only keeps the others from electing.
 #[test]
 fn a_bridge_does_not_keep_a_majority_from_electing() {
     let _slot = process::beside_others();
@@ -64,8 +65,10 @@ fn agree(cluster: &Cluster) -> bool {
     states.len() == 1 && !states.contains(&None)
 }
 
-/// B19: a leader that is cut off together with its clients must not present old answers as current,
+/// A leader that is cut off together with its clients must not present old answers as current,
 /// and must refuse in time what it cannot do.
+///
+/// Reported in `databendlabs/openraft#1898`: a leader without a majority answers with old data.
 #[test]
 fn a_leader_that_is_cut_off_says_nothing_old() {
     const TTL_MS: u32 = 2_000;
@@ -203,7 +206,9 @@ fn ask_cut_off(wire: &mut Wire, lease: &bare::Lease, token: u64, timeout: Durati
     println!("a cut-off leader refused all within {:.0} ms", to_ms(now_ns() - sent_ns));
 }
 
-/// B20: reads stay linearizable while leadership is transferred repeatedly.
+/// Reads stay linearizable while leadership is transferred repeatedly.
+///
+/// Reported in `databendlabs/openraft#1749`: stale reads while the leadership moves.
 #[test]
 fn reads_while_leadership_moves_are_linearizable() {
     let moves = scaled(8, 100);
@@ -250,8 +255,10 @@ fn reads_while_leadership_moves_are_linearizable() {
     println!("{moved} moves, {} reads\n{report}", reads.into_inner());
 }
 
-/// B21: after a leadership transfer whose target dies meanwhile, a leader serves requests, and the
+/// After a leadership transfer whose target dies meanwhile, a leader serves requests, and the
 /// leader that tried the transfer can lead again.
+///
+/// Reported in `hashicorp/raft#696`: an interrupted hand-over leaves a node unusable.
 #[test]
 fn a_move_into_a_dying_node_poisons_nobody() {
     let rounds = scaled(5, 50);
@@ -295,9 +302,11 @@ fn a_move_into_a_dying_node_poisons_nobody() {
     bare::assert_no_panic(&cluster);
 }
 
-/// B25: a leader with thousands of open requests is cut off, falls behind the part of the log that
+/// A leader with thousands of open requests is cut off, falls behind the part of the log that
 /// the others keep, and catches up by snapshot. Every request is answered, and the node continues
 /// to serve.
+///
+/// Reported in `databendlabs/openraft#1762`: open requests of a replaced leader are never answered.
 #[test]
 fn a_deposed_leader_answers_what_it_owes_and_follows_by_snapshot() {
     const KEPT: u64 = 100;
@@ -385,8 +394,10 @@ fn count_answers(
     (granted, unanswered)
 }
 
-/// B26: with far more requests than the cluster can handle, no session is lost and the leader stays
+/// With far more requests than the cluster can handle, no session is lost and the leader stays
 /// in office.
+///
+/// Reported in `camunda/camunda#5022`: load delays heartbeats and renewals.
 #[test]
 fn overload_costs_no_session_and_no_leadership() {
     let connections = scaled(48, 200);

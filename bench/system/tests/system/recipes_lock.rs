@@ -1,5 +1,5 @@
-//! Reported faults in queues and fencing tokens, reproduced on real processes
-//! (`docs/contributing/BUG_REPORTS.md` lists them). `LEASEHOLD_LONG=1` selects the long form.
+//! Other systems' faults in queues and fencing tokens, reproduced on real processes. `LEASEHOLD_LONG=1`
+//! selects the long form.
 
 mod answers;
 mod draw;

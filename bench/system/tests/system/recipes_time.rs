@@ -1,6 +1,6 @@
-//! Reported faults in lease time, reproduced on real processes (`docs/contributing/BUG_REPORTS.md`
-//! lists them): the remaining time of a lease across failovers, failovers with many leases, clients
-//! with different TTLs, and renewals close to the expiry. `LEASEHOLD_LONG=1` selects the long form.
+//! Other systems' faults in lease time, reproduced on real processes: the remaining time of a lease across
+//! failovers, failovers with many leases, clients with different TTLs, and renewals close to the expiry.
+//! `LEASEHOLD_LONG=1` selects the long form.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -47,8 +47,10 @@ fn account(cluster: &Cluster, id: u64, lease: LeaseId) -> Account {
     }
 }
 
-/// B03: no change of leader gives a silent lease more time than was recorded, the third as little as
+/// No change of leader gives a silent lease more time than was recorded, the third as little as
 /// the first, and the lease expires after the last one.
+///
+/// Reported in `etcd-io/etcd#17132`: a lease gets its full time again with each failover.
 #[test]
 fn a_third_failover_gives_no_more_time_than_the_first() {
     let mut ttl_ms: u32 = scaled(2_000, 120_000);
@@ -108,8 +110,10 @@ fn ends_after_three_failovers(cluster: &mut Cluster, ttl_ms: u32) -> bool {
     }
 }
 
-/// B04: while leaders are stopped and resumed, the reported remaining time of a lease is within its
+/// While leaders are stopped and resumed, the reported remaining time of a lease is within its
 /// TTL, or the request fails.
+///
+/// Reported in `etcd-io/etcd#12381`: an absurd remaining time while leaders change.
 #[test]
 fn what_is_left_is_never_absurd_while_leaders_pause() {
     const TTLS_MS: [u32; 2] = [600_000, 5_000];
@@ -171,7 +175,9 @@ fn what_is_left_is_never_absurd_while_leaders_pause() {
     assert!(terms >= rounds, "INVALID: {terms} terms");
 }
 
-/// B10: a failover with very many live leases costs one election, not several.
+/// A failover with very many live leases costs one election, not several.
+///
+/// Reported in `etcd-io/etcd#9496`: a take-over takes longer with more leases.
 #[test]
 fn many_idle_leases_do_not_delay_a_take_over() {
     const TTL_MS: u32 = 600_000;
@@ -220,7 +226,9 @@ fn many_idle_leases_do_not_delay_a_take_over() {
     }
 }
 
-/// B12: a contender with a short TTL has to wait for the end of the holder's own, longer TTL.
+/// A contender with a short TTL has to wait for the end of the holder's own, longer TTL.
+///
+/// Reported in `kubernetes/kubernetes#47671`: a waiter judges the holder by its own, shorter TTL.
 #[test]
 fn a_contender_is_judged_by_the_holders_ttl() {
     const LONG_TTL_MS: u64 = 15_000;
@@ -280,8 +288,10 @@ struct Edge {
     opened_ns: u64,
 }
 
-/// B14: an acknowledged renewal extends the lease by the whole TTL, and *dead* means that the lock
+/// An acknowledged renewal extends the lease by the whole TTL, and *dead* means that the lock
 /// is free.
+///
+/// Reported in `etcd-io/etcd#6978`: a renewal at the last moment is confirmed, and the lease ends anyway.
 #[test]
 fn a_renewal_at_the_edge_is_honoured_or_refused() {
     const TTL_MS: u64 = 1_000;

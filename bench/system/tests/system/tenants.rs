@@ -141,7 +141,8 @@ impl Site {
     }
 }
 
-/// CVE-2023-3300: what reading hid, other commands showed.
+/// CVE-2023-3300 (Nomad): what reading hid, other commands showed.
+/// CVE-2019-0201 (`ZooKeeper`): everybody could read the rules.
 #[test]
 fn the_command_line_shows_nothing_of_another_tenant() {
     if !network::available() {

@@ -64,7 +64,7 @@ fn sniff(text: &'static [u8], stop: Arc<AtomicBool>) -> Option<std::thread::Join
     }))
 }
 
-/// CVE-2018-19653: encryption that is switched on must be used, between nodes as well.
+/// CVE-2018-19653 (Consul): encryption that is switched on must be used, between nodes as well.
 #[test]
 fn nobody_can_read_an_encrypted_cluster() {
     const KEY: &str = "a-key-that-nobody-else-uses";
@@ -111,6 +111,7 @@ fn a_hello_that_gets_no_answer_names_large_packets() {
     }
 }
 
+/// GHSA-j86v-2vjr-fg8f (etcd): a server counted as encrypted as soon as its port answered.
 #[test]
 fn a_running_cluster_changes_over() {
     let _slot = process::beside_others();
@@ -140,7 +141,7 @@ fn a_running_cluster_changes_over() {
     new_client.close().expect("an orderly end");
 }
 
-/// CVE-2020-13170: a client that names its cluster takes no node of another one with the same CA.
+/// CVE-2020-13170 (Consul): a client that names its cluster takes no node of another one with the same CA.
 #[test]
 fn a_client_expects_a_node_of_its_own_cluster() {
     let _slot = process::beside_others();
@@ -171,7 +172,7 @@ fn a_certificate_of_another_ca_is_refused_by_both_sides() {
     assert_refused(config.certificate(certificate, key), "the node does not know its CA");
 }
 
-/// CVE-2025-68121: no old session outlives its CA. The cluster goes from one CA to the next, in the order
+/// CVE-2025-68121 (Go): no old session outlives its CA. The cluster goes from one CA to the next, in the order
 /// that never leaves a node or a client outside.
 #[test]
 fn certificates_and_ca_are_replaced_without_a_restart() {
@@ -221,7 +222,7 @@ fn certificates_and_ca_are_replaced_without_a_restart() {
     client.close().expect("an orderly end");
 }
 
-/// CVE-2026-73500, CVE-2020-7219: connections without a handshake end, and keep nobody out meanwhile.
+/// CVE-2026-73500 (etcd), CVE-2020-7219 (Consul): connections without a handshake end, and keep nobody out meanwhile.
 #[test]
 fn silent_connections_end_and_disturb_nobody() {
     const STRANGERS: usize = 300;
@@ -277,7 +278,7 @@ fn a_crowd_keeps_its_locks_when_the_leader_dies() {
     assert_eq!((figure("renewed"), figure("lost locks")), (Some(100.0), Some(0.0)), "{output:?}");
 }
 
-/// CVE-2020-7219: strangers take all places of a node, but none that a client needs.
+/// CVE-2020-7219 (Consul), CVE-2020-7218 (Nomad): strangers take all places of a node, but none that a client needs.
 #[test]
 fn silent_connections_keep_no_client_out() {
     const PLACES: usize = 1000;

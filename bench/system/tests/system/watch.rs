@@ -129,7 +129,9 @@ fn a_key_is_watched_from_now_on() {
     });
 }
 
-/// B75: an observer that starts late sees the current leader, and learns when there is none.
+/// An observer that starts late sees the current leader, and learns when there is none.
+///
+/// Reported in `etcd-io/etcd#18163`: an observer that comes late does not see the leader.
 #[test]
 fn a_late_observer_sees_who_leads_and_hears_when_nobody_does() {
     run(async {
@@ -169,8 +171,10 @@ fn a_late_observer_sees_who_leads_and_hears_when_nobody_does() {
     });
 }
 
-/// B39: an operator ends a leadership by force, and the same session campaigns again at once. That
+/// An operator ends a leadership by force, and the same session campaigns again at once. That
 /// is a new leadership with a larger token, and observers at the other nodes see both.
+///
+/// Reported in `etcd-io/etcd#11777`: after a forced removal the old holder is back at once, with its old token.
 #[test]
 fn a_forced_leader_that_campaigns_again_is_another_leader_to_all_observers() {
     const ROUNDS: usize = 10;
@@ -491,8 +495,11 @@ impl Stubborn {
     }
 }
 
-/// B72, B76: one watcher at a follower starts from a revision ahead of it. The follower is cut off
+/// One watcher at a follower starts from a revision ahead of it. The follower is cut off
 /// until it can catch up only by snapshot.
+///
+/// Reported in `etcd-io/etcd#9775` and `etcd-io/etcd#2920`: a watch at a node that is cut off is silent, or misses
+/// changes.
 #[test]
 fn a_node_that_is_cut_off_says_so_and_comes_back_with_a_state() {
     const SNAPSHOT_ENTRIES: u64 = 50;
@@ -554,7 +561,9 @@ fn watch_from(from: From) -> Request {
     Request::Watch(WatchRequest { shard: SHARD, prefix: true, key: b"jobs/".to_vec(), from })
 }
 
-/// B74, and requests that a node refuses.
+/// No watch outlives its connection, and a node refuses bad requests.
+///
+/// Reported in `microsoft/etcd3#62`: watches of dead clients are never removed.
 #[test]
 fn watches_end_with_their_connection_and_bad_cursors_are_refused() {
     const CYCLES: usize = 50;

@@ -1,5 +1,4 @@
-//! Reported faults that need an exact schedule, reproduced on simulated nodes
-//! (`docs/contributing/BUG_REPORTS.md` lists them).
+//! Other systems' faults that need an exact schedule, reproduced on simulated nodes.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -39,10 +38,12 @@ async fn write(
     acknowledged
 }
 
-/// B24: two of five nodes are cut off. One of the three that acknowledge loses power and everything
+/// Two of five nodes are cut off. One of the three that acknowledge loses power and everything
 /// that it had not synced. Then the other two are cut off and the first two return, so everything
 /// depends on what that one node has on its disk: nothing acknowledged is lost, and no term has two
 /// leaders.
+///
+/// Reported in `nats-io/nats-server#7567`: votes or entries are lost with the power.
 #[test]
 #[ignore = "compute"]
 fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
@@ -102,9 +103,11 @@ fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
     }
 }
 
-/// B92: a leader that is cut off has entries that no other node has, while the others purge their
+/// A leader that is cut off has entries that no other node has, while the others purge their
 /// logs beyond that point. After it returns, it receives a snapshot over entries that conflict with
 /// it, and loses power before, during or after the installation.
+///
+/// Reported in `databendlabs/openraft#559`: a snapshot meets a log that contradicts it.
 #[test]
 #[ignore = "compute"]
 fn a_snapshot_over_a_conflicting_log_survives_the_power_at_any_moment() {

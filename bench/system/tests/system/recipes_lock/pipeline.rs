@@ -117,8 +117,11 @@ fn command_of(request: &Request) -> &Command {
     }
 }
 
-/// B42, B37: hundreds of concurrent requests on one connection, of all modes and for several keys,
+/// Hundreds of concurrent requests on one connection, of all modes and for several keys,
 /// some of the same session for the same key. Each request must receive exactly its own answer.
+///
+/// Reported in `atomix/atomix#119`: an answer goes to the wrong call.
+/// Reported in `etcd-io/etcd#10756`: two tasks of one program both have the lock.
 #[test]
 fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     const REQUESTS: usize = 300;

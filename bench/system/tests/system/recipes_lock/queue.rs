@@ -26,8 +26,10 @@ fn cpu(cluster: &Cluster, id: u64) -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// B36: a release sends an answer to its caller and to the next waiter, and to no other client,
+/// A release sends an answer to its caller and to the next waiter, and to no other client,
 /// however many wait.
+///
+/// Reported in `rustfs/rustfs#5657`: a release wakes all waiters.
 #[test]
 fn a_release_costs_one_grant_however_many_wait() {
     let crowds: &[usize] = scaled(&[1, 100, 1_000], &[1, 100, 1_000, 10_000]);
@@ -77,8 +79,11 @@ fn force(key: &str, token: Token) -> Request {
     bare::command(Command::ForceRelease { key, token, who, why, now: true })
 }
 
-/// B39, B46: a session that acquires a lock again right after its hold was forced away joins the
+/// A session that acquires a lock again right after its hold was forced away joins the
 /// end of the queue and gets a larger token. A renewal and a repeated acquire change no token.
+///
+/// Reported in `etcd-io/etcd#11777`: after a forced removal the old holder is back at once, with its old token.
+/// Reported in `bsm/redislock#94`: a token changes with a renewal, or stays the same after a loss.
 #[test]
 fn a_token_stays_with_its_hold_and_a_regained_lock_has_a_larger_one() {
     const KEY: &str = "forced";

@@ -150,9 +150,12 @@ fn assert_patient(stages: &[Stage], keys: &[KeyInfo]) {
     assert!(keys.iter().all(|info| info.key != BETWEEN), "nobody is left there: {keys:?}");
 }
 
-/// B30, B32: waits that repeatedly end behind a patient waiter neither delay later expiries nor
+/// Waits that repeatedly end behind a patient waiter neither delay later expiries nor
 /// cause that waiter to be forgotten. When all clients stop renewing, the keys become free as the
 /// leases expire.
+///
+/// Reported in `redisson/redisson#1104`: the timeouts of waiters add up.
+/// Reported in `redisson/redisson#3004`: a waiter is dropped after a built-in limit.
 #[test]
 fn waits_that_run_out_delay_nobody_and_a_patient_one_is_not_forgotten() {
     let rounds = scaled(12, 1_200);

@@ -85,9 +85,11 @@ fn last_lines(log: &str) -> String {
     lines[lines.len().saturating_sub(5)..].join("\n")
 }
 
-/// B78: a node whose disk fills up while its log grows into a new segment stops with the documented
+/// A node whose disk fills up while its log grows into a new segment stops with the documented
 /// exit code and the reason. The other nodes continue, and nothing acknowledged is lost. Once its disk
 /// has room, the node starts again and catches up. A node whose disk has no room at all does not start.
+///
+/// Reported in `google/leveldb#150`: a full disk kills the process in the middle of a write.
 #[test]
 fn a_node_on_a_full_disk_stops_in_order_and_costs_nothing() {
     const SEGMENT_MIB: u64 = 8;
@@ -167,8 +169,10 @@ fn a_node_on_a_full_disk_stops_in_order_and_costs_nothing() {
     bare::assert_no_panic(&cluster);
 }
 
-/// B87: file systems that lack common features. An overlay and a tmpfs work, also across a restart;
+/// File systems that lack common features. An overlay and a tmpfs work, also across a restart;
 /// where no file can be created, the start is refused with an error that names the path.
+///
+/// Reported in `etcd-io/etcd#3335`: a file system lacks a feature.
 #[test]
 fn other_file_systems_serve_or_are_refused_with_the_path() {
     /// The second run starts on the data of the first.
@@ -225,9 +229,11 @@ fn newest_snapshot(cluster: &Cluster, id: u64) -> PathBuf {
     found.into_iter().max().expect("it has a snapshot")
 }
 
-/// B82: the newest snapshot of a node is corrupted, truncated or emptied. The node recovers from
+/// The newest snapshot of a node is corrupted, truncated or emptied. The node recovers from
 /// the previous snapshot and the log, however many other nodes are damaged too. The state is the
 /// same on all nodes, also when the damaged node leads.
+///
+/// Reported in `nats-io/nats-server#7556`: a damaged snapshot replaces good data.
 #[test]
 fn a_damaged_snapshot_harms_nobody() {
     type Damage = fn(&mut Vec<u8>);

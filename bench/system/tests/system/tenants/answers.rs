@@ -187,7 +187,8 @@ impl Client {
     }
 }
 
-/// CVE-2026-33413: kinds of requests without a check.
+/// CVE-2026-33413 (etcd): kinds of requests without a check.
+/// CVE-2026-44283, CVE-2023-32082 (etcd): another client's lease could be used, and what belonged to it could be read.
 #[test]
 fn no_answer_depends_on_what_another_tenant_has() {
     let _slot = process::beside_others();

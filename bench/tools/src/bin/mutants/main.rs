@@ -1,11 +1,11 @@
 //! `mutants` tests the tests. It plants faults, one at a time, by applying patches to a copy of the
-//! workspace, runs the test that each patch names, and records the results in
-//! `docs/contributing/MUTANTS.md`.
+//! workspace, runs the test that each patch names, and prints the results.
 //!
 //! - A failure counts only if the test passes without the patch. Otherwise, or if a patch does not
 //!   apply or build, or its test proves nothing, the verdict is INVALID (exit code 2).
 //! - A fault that its test does not detect is a gap in the tests: exit code 1.
-//! - Everything is built in `target/mutants`, incrementally.
+//! - A test that hangs counts as failed, after the time of `Program::limit`.
+//! - Everything is built in `target/mutants`, incrementally. The tests' output is in `logs` there.
 
 mod build;
 mod patches;
@@ -26,7 +26,7 @@ use crate::run::{Ending, Run};
 #[derive(Parser)]
 #[command(about = "Plants faults, one at a time, and shows which test notices each")]
 struct Cli {
-    /// Try only these faults, separated by commas; the results for the others are kept.
+    /// Try only these faults, separated by commas.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// List the faults.
@@ -55,8 +55,7 @@ fn mutants(cli: &Cli, faults: &[Fault]) -> io::Result<ExitCode> {
     let chosen = choose(faults, &cli.only)?;
     let root = workspace();
     let target = root.join("target/mutants");
-    let mut findings =
-        if cli.only.is_empty() { Findings::default() } else { Findings::load(&target)? };
+    let mut findings = Findings::default();
     let mut tried = Vec::new();
     for fault in chosen {
         let finding = plant(root, &target, fault).unwrap_or_else(|error| invalid(&error));
@@ -74,8 +73,6 @@ fn mutants(cli: &Cli, faults: &[Fault]) -> io::Result<ExitCode> {
         }
         findings.put(fault, finding);
     }
-    findings.save(&target)?;
-    findings.write_report(root, faults)?;
     let summary = findings.summary(faults);
     println!("{summary}");
     Ok(ExitCode::from(summary.exit_code()))

@@ -8,7 +8,12 @@
 //! RULE: what it breaks | leasehold-sim sim --no-kept --from 0 --seeds 300
 //! ```
 //!
-//! The test must pass in a copy of the workspace, and fail once the patch is applied there.
+//! `TARGET` is a test program of the package, or `lib` for its unit tests. `TEST` is the full name of one test or, if
+//! it begins with `--`, the program's arguments. Give the simulator a range of seeds, because what one seed does
+//! changes with the code.
+//!
+//! The test must pass in a copy of the workspace, and fail once the patch is applied there. With one line of context,
+//! a patch outlasts nearby changes. `make test` fails when it no longer applies.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,20 +1,11 @@
-//! The results, stored in `target/mutants/results.json` and shown in
-//! `docs/contributing/MUTANTS.md`.
+//! The results of a run, as they are printed.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
-use std::io;
-use std::path::Path;
-
-use serde::{Deserialize, Serialize};
+use std::fmt;
 
 use crate::patches::Fault;
 
-const BEGIN: &str = "<!-- mutants: written by `make mutants` -->";
-const END: &str = "<!-- mutants: end -->";
-
 /// The result for one fault.
-#[derive(Serialize, Deserialize)]
 pub(crate) enum Finding {
     /// This test failed, after this time.
     Caught { test: String, seconds: f64 },
@@ -35,23 +26,10 @@ impl fmt::Display for Finding {
 }
 
 /// The results for all faults.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default)]
 pub(crate) struct Findings(BTreeMap<String, Finding>);
 
 impl Findings {
-    /// Loads the results of earlier runs.
-    pub(crate) fn load(target: &Path) -> io::Result<Self> {
-        match std::fs::read(target.join("results.json")) {
-            Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
-    }
-
-    pub(crate) fn save(&self, target: &Path) -> io::Result<()> {
-        std::fs::write(target.join("results.json"), serde_json::to_vec_pretty(self)?)
-    }
-
     pub(crate) fn put(&mut self, fault: &Fault, finding: Finding) {
         self.0.insert(fault.name.clone(), finding);
     }
@@ -67,34 +45,6 @@ impl Findings {
             }
         }
         summary
-    }
-
-    /// Replaces the part of the page between the markers.
-    pub(crate) fn write_report(&self, root: &Path, faults: &[Fault]) -> io::Result<()> {
-        let path = root.join("docs/contributing/MUTANTS.md");
-        let text = std::fs::read_to_string(&path)?;
-        let missing = || io::Error::other("docs/contributing/MUTANTS.md has no markers");
-        let (before, rest) = text.split_once(BEGIN).ok_or_else(missing)?;
-        let (_, after) = rest.split_once(END).ok_or_else(missing)?;
-        std::fs::write(&path, format!("{before}{BEGIN}\n{}{END}{after}", self.table(faults)))
-    }
-
-    fn table(&self, faults: &[Fault]) -> String {
-        let mut table = format!("\n{}\n\n", self.summary(faults));
-        table.push_str("| fault | breaks | program | caught by | after |\n|---|---|---|---|---|\n");
-        for Fault { name, rule, breaks, program } in faults {
-            let result = match self.0.get(name) {
-                None => "not tried |".to_owned(),
-                Some(Finding::Caught { test, seconds }) => format!("`{test}` | {seconds:.1} s"),
-                Some(Finding::Missed) => "**nobody** |".to_owned(),
-                Some(Finding::Invalid { .. }) => "**INVALID** |".to_owned(),
-            };
-            let program = format!("{} {}", program.package, program.target);
-            let program = program.trim_start_matches("leasehold-");
-            let _ = writeln!(table, "| `{name}` | {rule}: {breaks} | {program} | {result} |");
-        }
-        table.push('\n');
-        table
     }
 }
 
