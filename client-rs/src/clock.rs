@@ -3,6 +3,11 @@
 //!
 //! Only this module reads the platform's clock. Everything else takes a `BootTime` as an argument,
 //! so that the core runs on virtual time in tests.
+//!
+//! Timers run on the corrected clock, so they may ring 11 % late by this one. To report a loss in time, a
+//! client whose hold is at risk therefore sleeps for only seven eighths of the time to its next event,
+//! repeatedly, until 16 ms are left. So does `leasehold lock`, whose supervisor never sleeps for more than
+//! 100 ms.
 
 use std::time::Duration;
 

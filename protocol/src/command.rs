@@ -3,6 +3,11 @@
 //!
 //! Text travels as bytes so that a key that is not UTF-8 gets its own error code instead of
 //! making the whole frame malformed.
+//!
+//! Nodes apply a command from the entry's bytes, without a decoded copy. A second set of types would be
+//! identical. Translating would cost code and a copy per request, and could forget a field. The wire and the
+//! log must each read their previous version anyway. The price is that a node must refuse the leader's own
+//! commands from clients (`internal_command`).
 #![expect(missing_docs, reason = "rkyv gives an enum a resolver whose fields take no docs")]
 
 use alloc::vec::Vec;

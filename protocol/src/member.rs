@@ -3,7 +3,7 @@
 //!
 //! The table is part of shard 0's state. A change of the membership is an *operation* over all
 //! shards. Every change of the table increases its *version*, and each step in a shard names the
-//! version for which it is taken (`docs/contributing/decisions/006-membership.md`).
+//! version for which it is taken.
 #![expect(missing_docs, reason = "rkyv gives an enum a resolver whose fields take no docs")]
 
 use alloc::string::String;

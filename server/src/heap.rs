@@ -3,6 +3,9 @@
 //! The first use of a huge page makes the kernel clear it. That takes milliseconds where the host of a
 //! virtual machine must supply the page first. So a thread of its own touches each page before the
 //! allocator reaches it, and freed memory stays in the process until the node is idle or short of memory.
+//!
+//! Turning transparent huge pages off would cut the worst latency by a third, but throughput by 4 to 17 %. The
+//! allocator is mimalloc, which gave 3 to 8 % more throughput than the C library's.
 
 #![expect(clippy::disallowed_methods, reason = "its thread is outside the simulation")]
 

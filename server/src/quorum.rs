@@ -1,8 +1,27 @@
 //! Decides whether voters could elect a leader and commit within a moment. Does no I/O.
 //!
 //! Every go-ahead asks this: a stop, a transfer, a move of the leader, a revocation, a change of members.
-//! The answer rests on trials of the real thing, and a trial without an answer has failed
-//! (docs/contributing/decisions/026-quorum-checks-test-every-link.md).
+//! The answer rests on trials of the real thing, and a trial without an answer has failed.
+//!
+//! Indirect signs mislead. A firewall can keep open connections but refuse new ones, a follower can vote
+//! without receiving entries, and a few missing entries can be many megabytes. A list of known causes, such as
+//! expired certificates, would miss the others.
+//!
+//! | trial | in periodic probes | in a check on demand |
+//! |---|---|---|
+//! | link | a new connection carries a 9,000-byte ping | the connection for entries carries it |
+//! | log | the node has applied what was committed a second ago | its log reaches the commit index |
+//! | disk | no sync is overdue; idle nodes sync too | the node syncs before it answers |
+//!
+//! - Transfers and changes of members check on demand (`raft::quorum_check`), which is called a *canvass*. The
+//!   would-be leader does that, or the present one if it cannot. Only the links of that node are tested.
+//! - `/stopz`, `--wait-healthy` and revocations use the last 5 s of probes. Their callers ask until they hear
+//!   yes, so one good moment must not be enough.
+//! - "May fail" and the placement of leaders ignore blips. A link counts as failed after 3 s, and a disk after
+//!   5 s.
+//!
+//! A failed connection is reported as silence, which needs no new message. Even an idle node makes a handshake
+//! with each peer every 2 s. A fault that affects only new connections goes unnoticed until the next one.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,12 @@
 //! What the calls with one access token share: a client, its sessions, and the latest request ids.
+//!
+//! Shared sessions let a lock cost one commit. Concurrent calls for one key need different sessions. Sessions
+//! count against the tenant's quota, so they close after an idle second. A call whose session is refused waits
+//! in an open one.
+//!
+//! A hold's own lease cannot change its value, and a new command would prevent a rollback. So a candidate gets
+//! a whole session, which is detached after the election. `Campaign` thus takes two commits, and `Proclaim` a
+//! read and a commit. Native clients see a resignation as `session_closed`.
 
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;

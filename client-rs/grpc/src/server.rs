@@ -1,4 +1,7 @@
 //! The gateway's services, its connections and its signals.
+//!
+//! The gateway drives hyper itself. Tonic's server cannot limit connections or reload a certificate, and
+//! answers a passed deadline with `CANCELLED`.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,7 @@
 //! The calls of `leasehold.v1.Locks`. Each runs with the client of its sender.
+//!
+//! `Renew` checks only the lease and its secret. Checking the key would add a read, only to protect callers who
+//! edit their handles.
 
 use std::ops::ControlFlow;
 use std::pin::Pin;

@@ -1,4 +1,6 @@
 //! Errors of the library as gRPC statuses. `leasehold.proto` has the table.
+//!
+//! An error carries two plain trailers, which every gRPC library can read without further packages.
 
 use leasehold::error::ErrorCode;
 use leasehold::{Error, ErrorKind};

@@ -22,6 +22,16 @@
 //! - Each hold is lost at most once.
 //! - Everything kept here is bounded: exchanges by ops and calls, those by `OPS_MAX` and
 //!   `CALLS_MAX`, sessions by `SESSIONS_MAX`; past them a request is answered `busy` at once.
+//!
+//! An acquire, its lease and its session affect each other at almost every step. If each called the others,
+//! every function would have to expect that its own object has changed or gone during a call. Three other
+//! structures were rejected:
+//!
+//! - One file for all of `flow`. It would have 2,000 lines.
+//! - Parts that cannot read each other. A local queue needs the phase of each acquire in it, and a copy of that
+//!   could be out of date.
+//! - A queue of actions between the parts. The order of requests matters, and a function shows it better than a
+//!   queue does.
 
 mod acquisition;
 mod call;

@@ -7,6 +7,16 @@
 //! host for each future that has been woken but has not run.
 //!
 //! The watchdog never polls a future itself. So a runtime that is blocked as a whole renews nothing.
+//!
+//! Rejected:
+//!
+//! - Only waking an idle worker. That restores the polling of sockets, but leaves the client's timer behind the
+//!   blocked task.
+//! - Moving all futures of a client that was used. That costs a light client more than its requests do.
+//! - Always using a dedicated thread, which `Config::own_thread` offers. That costs a thread switch per answer.
+//!   A program whose whole runtime hangs would also keep its locks, and released programs may rely on losing
+//!   them.
+//! - Tokio's eager driver handoff. It is unstable, and only the program can turn it on.
 
 use std::future::poll_fn;
 use std::io;

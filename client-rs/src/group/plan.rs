@@ -10,6 +10,8 @@
 //!
 //! What a worker got last, it gives up first. So the partitions of a worker that has left go to the next
 //! one that joins, which in a rolling restart is its own next start.
+//!
+//! A wrong plan can cost a move, but never exclusion. A coordinator's failover would delay every move.
 
 use std::collections::BTreeMap;
 

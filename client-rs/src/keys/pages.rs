@@ -5,6 +5,26 @@
 //! meanwhile, so such a page counts only if it overlaps what has been read. No key that was there throughout is missed.
 //!
 //! Pages stay in flight while the keys of earlier ones are passed on, so the node and the program work at the same time.
+//!
+//! Up to eight pages are in flight, and fewer while they are dropped. The node thus reads a few percent of the
+//! keys twice, and more if their sizes differ much.
+//!
+//! - A page ahead that does not overlap is dropped, like a refused one. So a node that lacks the request needs
+//!   no negotiation.
+//! - A listing that waits polls all its pages. Otherwise listings could hold the room for which they wait.
+//! - Pages ahead are asked for only while few pages are in flight. Other pages wait only behind hundreds, and
+//!   fail only if none of those is answered.
+//!
+//! A key has its holders' labels, tokens, times and modes, and so takes several times the bytes of a key in
+//! etcd. A faster node would not let Python or the pipe catch up with etcd. Decoding the keys in Python takes
+//! as long as etcd's whole listing. So does writing and parsing the pipe's JSON, at 400 bytes a key.
+//!
+//! Rejected:
+//!
+//! - A stream of pages. Forwarding, retries and the limits on replies all rest on one answer to a read.
+//! - Larger pages. Each would hold up its core for milliseconds.
+//! - Keys in Python that are decoded when used. That helps only a program that does not look at them.
+//! - Decoding keys column by column. It gains little, and slows the read of one key.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;

@@ -3,6 +3,30 @@
 //! A new thread inherits its creator's CPUs and policy. That is wrong if the creator is pinned, has a
 //! real-time policy, or runs on an isolated CPU, from which the kernel never moves a thread: once the
 //! creator spins, the new thread would not run, and no lease would be renewed.
+//!
+//! The creator places the thread, which might otherwise never run. The other rules have these reasons:
+//!
+//! - The creator's CPU is not excluded. The creator may be a housekeeping thread, and the kernel finds the free
+//!   CPU by itself.
+//! - Isolated CPUs come last, even if that means leaving the list of `taskset`. The kernel moves no thread
+//!   between them, and nothing shows where a thread will spin later.
+//! - A priority is raised only on a process's only CPU. Raising it always would be safest for locks, but would
+//!   run TLS handshakes and DNS look-ups at a real-time priority that nobody asked for.
+//! - Under seccomp, scheduling calls are avoided, unless the program has survived or requested one, or the
+//!   thread would starve. A filter cannot be read, and testing it needs a fork, which a library must not do.
+//! - No second thread rescues a starving one. It would mistake a paused machine for starvation, and could move
+//!   a healthy thread onto the hot CPU.
+//!
+//! Some programs differ only in the threads that they start after connecting. Those in the last column must
+//! name CPUs or a priority:
+//!
+//! | connecting thread | the default suits | but not |
+//! |---|---|---|
+//! | `SCHED_FIFO`, with free CPUs | a CPU that stays free, or the kernel's reserve | the case below |
+//! | `SCHED_RR` | the same priority on every CPU | a higher priority on every CPU |
+//! | pinned, in a control group of isolated CPUs | that thread becoming the hot one | a hot thread on the other CPU |
+//!
+//! With `SCHED_FIFO`, the default fails if lower real-time priorities take every CPU, and there is no reserve.
 
 use std::collections::BTreeSet;
 

@@ -74,8 +74,8 @@ fn dependencies(depth: &str) -> BTreeSet<(String, String)> {
 #[test]
 fn each_dependency_has_a_stated_reason() {
     let direct = dependencies("1");
-    let page = include_str!("../../../docs/contributing/decisions/004-dependencies.md");
-    let table = page.split_once("**The Rust library**\n\n").expect("a heading").1;
+    let page = include_str!("../../../docs/contributing/DECISIONS.md");
+    let table = page.split_once("### The Rust library\n\n").expect("a heading").1;
     let rows = table.lines().skip(2).map_while(|line| line.strip_prefix("| ")?.split_once(' '));
     let rows: Vec<_> = rows.map(|(name, _)| name).collect();
     assert!(direct.iter().all(|(name, _)| rows.contains(&name.as_str())), "{direct:?}");
@@ -103,7 +103,8 @@ fn no_dependency_needs_a_newer_rust() {
     }
 }
 
-/// Cargo turns these on for the user's whole program. Decision 024 says why each is harmless.
+/// Cargo turns these on for the user's whole program, so each may only add items
+/// (docs/contributing/DECISIONS.md#the-client-is-a-guest-in-its-process).
 #[test]
 fn the_library_chooses_no_format_no_provider_and_no_other_behaviour_of_shared_crates() {
     let expected = [

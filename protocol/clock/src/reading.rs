@@ -1,4 +1,9 @@
 //! One consistent reading of the system's clocks, and the correction that it proves.
+//!
+//! The gap between the two clocks cannot be read in one step, and adding up the noise would make the fast clock
+//! run away. So the raw clock is read between two readings of the corrected one. The known gap moves only as
+//! far as it must to lie in the resulting range. A reading that was interrupted for more than 0.1 ms is
+//! repeated.
 
 use rustix::time::{ClockId, clock_gettime};
 

@@ -1,4 +1,15 @@
 //! Two ways of waiting that are finer than a runtime's timers: polling, and pacing a load.
+//!
+//! Waking a thread is a large part of a lone commit in memory, and polling saves that. But a spinning thread
+//! keeps the kernel's sync workers from its CPU, and loses the scheduler's preference for woken threads. So
+//! polling is off by default, and nodes and libraries share these rules:
+//!
+//! - A thread yields after each empty poll. If others want the CPU, it sleeps as usual for a while.
+//! - A real-time thread never polls, because it yields to no ordinary thread. Even CPUs that the program has
+//!   named may be shared.
+//!
+//! No environment variable turns polling on in the libraries, because every child process would keep a CPU busy
+//! too.
 
 #![expect(clippy::disallowed_methods, reason = "both concern real threads")]
 

@@ -7,6 +7,15 @@
 //! - A caller that can recognise its peer never waits for a look-up while an untried address is
 //!   known.
 //! - An address counts as working only after the caller's own handshake has succeeded.
+//!
+//! Literal addresses and the simulator bypass all this. For a name:
+//!
+//! - The time limit for connecting applies to each address, and never to the look-up.
+//! - The address that worked last is tried first if DNS still names it, and otherwise no later than second.
+//! - The look-up comes early: for a node's peers when it learns of them, and for a client's nodes a second
+//!   after it has connected.
+//! - A client that has not met its cluster yet could not tell if an old address now belongs to another one. So
+//!   it uses only an answer of the last 30 s, after waiting up to 500 ms for a new one.
 #![deny(unsafe_code)]
 
 mod addresses;

@@ -6,6 +6,12 @@
 //! Points are named after the cluster's log, so the chains of all nodes fill each other's holes.
 //!
 //! The tests are beside the writer, in `server/src/audited`.
+//!
+//! A mark is an empty entry that the leader proposes. Only the log can prove that time has passed without a
+//! change. A node's own clock cannot, because the node may be cut off.
+//!
+//! The time between a lost cluster's last line and the end of its successor's quarantine is unknown, and not
+//! "nobody". No log shows when the cluster died, and its holders work on for a TTL.
 
 mod chain;
 mod line;

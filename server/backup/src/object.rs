@@ -3,6 +3,11 @@
 //! The backup is uploaded in parts under a temporary name, read back and checked, and then copied
 //! by the store itself to its final name, on condition that no object has that name. A store that
 //! ignores the condition is detected beforehand, and nothing is published there.
+//!
+//! So concurrent writers cannot overwrite each other: the loser fails. The temporary object, `NAME.RANDOM.new`,
+//! is deleted whether or not the copy succeeds. If that fails, the object is named on standard error. The
+//! credentials must allow listing the bucket, because stores otherwise report a missing object as "access
+//! denied".
 
 use std::fmt::Display;
 use std::time::Duration;

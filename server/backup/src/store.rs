@@ -2,6 +2,10 @@
 //!
 //! `object_store` panics at its first request if an address or a header is malformed, which would
 //! end a node. So such settings are refused here. Nothing here sends a request.
+//!
+//! A request that fails, or gets no response for 10 s, is repeated up to 5 times within 30 s. Uploading a part,
+//! joining the parts and copying may stay silent for longer, but no request takes more than 10 minutes.
+//! `AWS_READ_TIMEOUT` replaces the limits on silence.
 
 use std::ffi::OsString;
 use std::time::Duration;

@@ -4,6 +4,10 @@
 //! A restored cluster takes over only the counters, the access policy and the operators' limits. Leases, holds and queues end with the old
 //! cluster, whose clients cannot know of the new one. So no state has to be distributed over
 //! another number of shards; the states only show what the backup contained.
+//!
+//! A restored hold would block its key with no client to release it (etcd issue 7192, Kubernetes issue 86812).
+//! The key may also have been granted again since the backup. Backups contain the whole state all the same,
+//! without secrets, for inspection and for later versions that may restore more.
 
 use alloc::format;
 use alloc::string::String;

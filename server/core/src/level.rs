@@ -1,4 +1,4 @@
-//! The switch to later rules (docs/contributing/decisions/029-new-rules-start-with-a-command.md).
+//! The switch to later rules (docs/contributing/DECISIONS.md#new-rules-start-with-a-command).
 
 use alloc::vec::Vec;
 

@@ -8,6 +8,9 @@
 //! Invariants: an id or data directory in the table is never accepted again; `Forget` keeps the highest id
 //! of each seat, by which leaders know the dropped ones; there is at least one voter; at most one operation is in progress, and none of its phases is repeated; an
 //! aborted operation can only be undone.
+//!
+//! The command that ends an operation names a version too. Otherwise a late one could end an aborted operation,
+//! and leave the shards and the table with different voters.
 
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;

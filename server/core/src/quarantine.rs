@@ -10,6 +10,9 @@
 //!
 //! Invariant: while the quarantine lasts there is no hold and no waiter, since a restored state
 //! begins without any; so it is enough to keep acquires out.
+//!
+//! Acquires are refused rather than queued. That takes only one check at the start of `apply`, and the
+//! quarantine ends in one small step. Clients are then served in the order in which they retry.
 
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;

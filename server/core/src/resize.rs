@@ -2,6 +2,9 @@
 //!
 //! Workers state the capacity in each acquire, and are not all redeployed at once. So from `Level::V2`
 //! on, the shard remembers the change, also while the key is vacant, and refuses no stated capacity.
+//!
+//! A change takes nothing from present holds. Waiters that want more than the new capacity get
+//! `permits_above_limit`: up to 2,048 in the same step, and the others when they are first in line.
 
 use alloc::vec::Vec;
 

@@ -6,6 +6,8 @@
 //! cell is borrowed, because woken code may call back at once.
 //!
 //! Both runtimes use these channels for openraft.
+//!
+//! Tokio's watch channel would not do: the order in which it wakes tasks depends on the operating system.
 
 mod mpsc;
 mod mutex;

@@ -3,6 +3,21 @@
 //!
 //! Both are derived from what the node applies, so they add nothing to the replicated state. That includes the
 //! entries that a node applies again at its start: a crash may have come before their lines were written.
+//!
+//! The history is bounded and lives in memory, but users must be able to say weeks later who led. So each node
+//! writes log lines, and the user's log store keeps them. A line has the time and the revision of its entry. So
+//! the lines of all nodes are equal and merge, and no failover can lose one. A node without the settings pays
+//! one branch per entry.
+//!
+//! If all nodes die while their readers lag by more than a snapshot, lines are lost, and that time is unknown.
+//!
+//! Rejected:
+//!
+//! - A replicated history. Every snapshot would carry it, and it would still be bounded.
+//! - Waiting for the log's reader. A stalled log shipper would stop the cluster.
+//! - The holder as a metric's label. Labels contain process ids, so the series would be unbounded.
+//! - Naming who asked in the answer of `history`. Its encoding is fixed, and its only free text means a crash
+//!   to existing clients.
 
 mod census;
 mod failures;

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a line's `previous` is the point before it, whether or not that one's line was written. So a
 //! reader sees every hole. The `gap` lines only tell an operator why there is one.
+//!
+//! The lines have their own queue, which refuses the newest when it is full. So a node knows exactly which
+//! revisions it has left out.
 
 use std::time::Duration;
 

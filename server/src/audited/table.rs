@@ -1,6 +1,8 @@
 //! What the metrics show of a shard's audited keys. A group's keys share one row.
 //!
 //! A row stays when everybody has left its key, because that is when it must raise an alert.
+//!
+//! A node that is not up to date shows no rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,9 +4,20 @@
 //! Segments are zero-filled with 4 KiB writes and never read in larger pieces through the page
 //! cache. Both are deliberate: since Linux 6.16 ext4 caches data that was written or read in bulk
 //! in large folios. A store of 256 bytes through the map would then dirty up to 2 MiB, which each
-//! commit would write (`docs/contributing/WAL.md`). For the same reason reads bypass the cache
+//! commit would write. For the same reason reads bypass the cache
 //! (`O_DIRECT`), which also shows what is really on the device. If a file system refuses that
 //! (tmpfs on old kernels), reads fall back to small cached ones, and a warning is logged once.
+//!
+//! In a file that was zero-filled with 1 MiB writes, a 256-byte commit writes 1 MiB instead of 4 KiB, and takes
+//! 262 instead of 73 µs (medians on a small virtual machine with ext4 and Linux 6.18). Writes of 4 KiB fill the
+//! smallest folios with every size of page. A blank segment is made resident by 4 KiB reads with
+//! `POSIX_FADV_RANDOM`.
+//!
+//! `ftruncate` and `fallocate` are no substitutes for the zeroes. The first faults with SIGBUS on a full disk.
+//! Both cost a journal commit per flush, which more than doubles its time.
+//!
+//! `leasehold_wal_write_amplification` should be about 1, though snapshots raise it a little. Above 8, one of
+//! these rules is broken on that kernel.
 
 use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};

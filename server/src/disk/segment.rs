@@ -7,6 +7,9 @@
 //!
 //! Linux reports a write error once to each open file. If two syncs shared one, the later sync could
 //! take the error of the earlier, which would then succeed. So each running sync has a lane of its own.
+//!
+//! A segment is written completely before it is mapped, so a full disk cannot interrupt a store. Using `pwrite`
+//! everywhere was measured, and is no faster than the map.
 
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};

@@ -2,6 +2,14 @@
 //!
 //! No shard grants as many tokens in a millisecond as the clock adds. So a counter that was once raised to the clock
 //! stays behind it, and raising it again is enough to continue above all earlier tokens (G2).
+//!
+//! The founders of a cluster agree on the time as leaders do: it is the latest that a quorum's clocks have
+//! reached.
+//!
+//! A new cluster starts 34 years ahead of the clock. An upgraded one gets that head start only if it is ahead
+//! already. Otherwise 0.11.0 would lower the tokens when it restores a backup from before the upgrade, which is
+//! the likeliest way back. Old backups cannot keep the margin of earlier releases instead: a backup does not
+//! say which release wrote it, and every such restore would wait for a setting.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,6 +2,15 @@
 //!
 //! A backup, a surviving disk, each node's `keep-dir` and the settings each give a `Heritage`, and `merge`
 //! makes one of them. Without `keep-dir`, a node's file is in the data directory, and is lost with it.
+//!
+//! `keep-dir` follows these rules:
+//!
+//! - The bound on tokens has a date. A bootstrap adds only the time since then, so a restore's margin covers
+//!   all bootstraps since its backup. No grant writes to `keep-dir`.
+//! - Versions of the policy are compared only along one line of descent.
+//! - Changing the members or raising `ttl-max-s` waits until a majority has stored that. For the members, the
+//!   old voters store both lists. Otherwise they could lose their data in between, and bootstrap a cluster
+//!   beside the new members.
 
 use std::cmp::Reverse;
 use std::path::Path;

@@ -30,6 +30,10 @@
 //!
 //! A node gives a promise up only with its directory's identity, which is as safe as a reboot.
 //! `server/sim/tests/start` searches all orders of these steps.
+//!
+//! `peers` cannot say who may bootstrap after a loss, because it may be out of date. A node that has lost
+//! `keep-dir` too knows nothing else. An empty majority is enough if its data cannot return, or if an operator
+//! says so. On other storage, two unmounted volumes would end a cluster that could be saved.
 
 mod bootstrap;
 mod census;

@@ -6,6 +6,28 @@
 //! that removed nodes are refused. It never changes a Raft group itself (`shard::member` does) and
 //! stores nothing that the table does not contain. Invariant: an operation ends only when every
 //! shard has reached its goal.
+//!
+//! openraft changes one Raft group at a time, but an operator changes all shards. Done by hand, the shards
+//! would differ until somebody noticed. So one operation at a time changes them all. A second one is refused,
+//! and a repeated request joins the first. Its phases are:
+//!
+//! - *learn*: a new node receives every shard's log.
+//! - *vote*: each shard changes its voters.
+//! - *undo*, after an abort: each shard returns to its former voters, once a majority of them answers and has
+//!   the log. A shard that has already changed admits the outgoing node as a learner, and changes again. That
+//!   node keeps its groups, and is not told of its removal, until the operation is over.
+//!
+//! An abort is possible even in *vote*. Otherwise a new node that dies before it votes everywhere would block
+//! all further changes. An aborted operation is never resumed, and the new node's id is used up.
+//!
+//! A joining node must identify itself before the operation begins, and never founds a group. It learns the
+//! cluster's identity once the table has its id and data directory. A node without a vote in shard 0 regularly
+//! asks the members that it knows. If one answers `node_removed`, it marks its data directory, sends clients to
+//! the other nodes, and never starts again.
+//!
+//! After the bootstrap, `peers` only says where to look for the others. Growing from one node to two has an
+//! unavoidable moment in which both are needed, even for an undo. A cluster without a majority cannot change
+//! its members. It needs a forced recovery, or a new bootstrap once all its nodes are empty.
 
 mod change;
 mod driver;

@@ -1,8 +1,24 @@
-//! Replaces a voter by the node that has come back empty in its seat
-//! (docs/contributing/decisions/027-an-empty-node-replaces-itself.md).
+//! Replaces a voter by the node that has come back empty in its seat.
 //!
 //! The replacement is an operator's `member replace`, under a new id. So Raft never sees a node forget
 //! anything.
+//!
+//! Local disks and memory are faster than network disks, but nodes on them routinely come back empty. Without
+//! this, a cluster in memory would need an operator at each reboot. An unmounted volume looks like a lost one,
+//! so `rejoin` is off by default.
+//!
+//! - Under its old id, the node could vote twice in a term, or replay old memberships and elect itself. The
+//!   configured id is its *seat*, and each return adds 1,000.
+//! - The node re-executes itself, so that no running part sees its id change, and a supervisor sees no exit.
+//! - The seat must have a voter, or a removed node could return. That voter must be silent, and the claimant
+//!   must answer at its address.
+//! - A claim aborts an earlier rejoin of its seat, or any change that has stalled for 15 s.
+//! - Above 100 entries, the member table forgets removed ids below each seat's highest. That bounds it without
+//!   a pause between rejoins, which would lengthen the time without redundancy.
+//!
+//! Two other ways around slow disks were rejected. A provisional answer before the sync speeds up only acquires
+//! of free keys, and a stalled disk could take such a lock away. Committing unsynced entries changes recovery,
+//! weakens G5 to G7 for everyone, and lets a power cut end every lock.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! One task reads, one writes. Replies of one turn of the core leave in one write, because the
 //! writing task runs after the tasks that produced them. A connection never makes others wait: it
 //! stops reading when its client does not take its replies, and ends when a write takes too long.
+//!
+//! The reading task yields after 32 messages. With 256, a flooding client cost others their locks of 250 ms.
 
 mod admission;
 mod buffers;

@@ -9,6 +9,12 @@
 //! however fast others arrive, a client needs only a few round trips of luck to renew its locks.
 //!
 //! `connection::eviction` decides who has a slot.
+//!
+//! The node may open more sockets than its cores keep, so a new one always reaches a core that makes room for
+//! it.
+//!
+//! Replacing the oldest socket would fail if a crowd arrives fast enough: nobody would last until its renewal.
+//! Letting holders stay in the reserve would fill it, and shut out the next holder and the administrator.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -4,6 +4,8 @@
 //! without a connection. So it needs no certificate and no permission, and the core forwards what
 //! other nodes lead. When the next backup is due is not remembered: the newest one in the folder
 //! tells it, also to the next leader.
+//!
+//! A failed backup is retried after `backup-every-s` or 5 minutes, whichever is shorter.
 
 use std::cell::Cell;
 use std::os::fd::OwnedFd;

@@ -1,4 +1,8 @@
 //! Takes a proposal from its upload into the log, and from there into force in all shards.
+//!
+//! The proposal is checked on another thread and written in parts, so that a large policy delays no heartbeat.
+//! It is in force once every shard has committed its edition as a fence. The fences wait up to two seconds for
+//! nodes that answer, so that clients of healthy nodes never meet one.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -1,5 +1,8 @@
 //! Puts a policy into effect at this node, and keeps copies in `data-dir` and `keep-dir`. All of this may take
 //! long, and can run on any thread.
+//!
+//! `keep-dir` delays no revocation. A node enforces a policy at once, and reports its version only when its
+//! copy is stored. A joining node deletes another cluster's copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -8,6 +8,17 @@
 //!
 //! Invariants: a node's edition only rises; no revocation and no withdrawal of a right is taken back unless the administrator
 //! allows that; long work on a policy never runs on a core.
+//!
+//! Only a client's own node checks its credential, so one node that missed a revocation would let a thief back
+//! in. Hence the fences (`shard::policy`). Three other designs were rejected:
+//!
+//! - Passing signed files between nodes. A cut-off node or a concurrent change still wins.
+//! - Checking credentials in `apply`. Every shard would need the policy, and renewals never reach the log.
+//! - A lease on the policy. All clients would depend on shard 0.
+//!
+//! An administrator can grant any right. A restore hands the policy to the first node, which logs it during the
+//! quarantine. That policy can be older than the files, so a node enforces the revocations of its files beside
+//! the policy's.
 
 mod change;
 mod document;

@@ -1,4 +1,8 @@
 //! Decides whether a proposal may become the next edition, and describes the difference. No I/O.
+//!
+//! The policy remembers the credentials and rights that it has withdrawn, so that old files cannot return them
+//! unasked. A version number in fetched files would miss the files that were written by hand. The directory of
+//! `init` keeps the withdrawals as lines in the permissions, which outlive the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

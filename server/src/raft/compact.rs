@@ -13,6 +13,9 @@
 //! follower would then need another one, again and again. So these entries are kept until it has
 //! caught up, as long as they leave half of the log free.
 //!
+//! A slow follower thus pins at most `pin_bytes_max` and about two segments, which is 10 of the 64. A follower
+//! that is down pins nothing, unless it was getting a snapshot.
+//!
 //! Nothing else is decided here, and whatever is purged is covered by a snapshot.
 
 use std::cell::{Cell, RefCell};

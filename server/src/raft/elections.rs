@@ -1,7 +1,7 @@
 //! Elections: when a silent leader is replaced.
 //!
 //! openraft counts votes and establishes leaders. This module decides when a node stands for
-//! election (docs/contributing/decisions/008-elections-follow-measurements.md):
+//! election:
 //!
 //! 1. A node that misses its leader (`silence`) waits for its turn, and then asks the other
 //!    voters whether they would vote for it. They consent if they miss the leader too and their
@@ -14,6 +14,20 @@
 //!
 //! Safety does not depend on this module: a node may stand at any time, and the rules for votes are
 //! openraft's.
+//!
+//! Of two simultaneous candidates, the longer log wins, or else the higher id. Each failed election doubles the
+//! wait, up to four seconds.
+//!
+//! # Why openraft's timer is off
+//!
+//! On fast hardware, a leader that is silent for 150 ms has failed. With syncs of 100 ms or round trips of
+//! 120 ms, the same limit lets no leader last. openraft's timers are fixed when a group opens, and also limit
+//! heartbeats, votes and a leader's writes. So no values are both quick and patient, and we set its limits to
+//! several seconds. Reopening a group with other timers would cost the leader its memory each time.
+//!
+//! We also shorten openraft's refusal to vote while it trusts a leader. That refusal avoids needless elections,
+//! and protects openraft's lease reads, which we do not use. Renewals and reads rely on `rounds`, and not on
+//! election times.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -30,6 +30,22 @@
 //! compares clocks, and never answers for a write that is not applied. Bounds: `peers::link` limits
 //! what waits on a connection, `network` what one stream has in flight, and the WAL what waits for
 //! a flush; callers limit their own proposals and confirmations.
+//!
+//! # What openraft costs
+//!
+//! A lone entry takes about 134,000 instructions at the leader and 66,000 at a follower (`make instructions`),
+//! of which the lock takes 2,700. Under load, dozens of commands share this cost. These parts are inside
+//! openraft, which we do not fork:
+//!
+//! | part | instructions | what would save them |
+//! |---|--:|---|
+//! | the leader's core loop | 52,000 | skipping those of its 4.7 rounds that change nothing |
+//! | of that, rebuilding metrics | 17,000 | updating only what has changed |
+//! | the two replication streams | 30,000 | polling only the channel that woke them |
+//! | a follower's core loop | 29,000 | not rebuilding the vote and the server's state for each message |
+//!
+//! Holding back the slower follower's answer or the local sync's result would save a round each. But a commit
+//! would then depend on guessing which of them is needed.
 
 mod checks;
 mod compact;

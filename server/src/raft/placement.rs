@@ -1,5 +1,5 @@
 //! Decides when a shard's leader hands over to another voter, and to which one. Does no I/O and reads
-//! no clock (docs/contributing/decisions/020-leaders-move-by-predicted-commit-time.md).
+//! no clock.
 //!
 //! Every node gets the predicted commit time of each voter a few times a second. A leader moves if
 //! its own time is clearly and lastingly longer than another voter's, or if a voter with a higher
@@ -9,6 +9,26 @@
 //!   leadership.
 //! - Each loss of the leadership, for whatever reason, lengthens the wait before it returns to that
 //!   node. Every node counts the losses that it sees.
+//!
+//! Raft replaces only a silent leader. One with a slow link or pauses would keep leading, and slow every
+//! request. The predicted time under a voter is its pauses, plus the round trip and the sync of the slowest
+//! member of its fastest majority.
+//!
+//! - The leader's own time is predicted too. Its observed time includes queueing, so every heavy load would
+//!   move it.
+//! - The leader is judged by its typical rounds, and a successor by its worst. So noise that is equal
+//!   everywhere moves nothing.
+//! - A successor must pass a quorum check, because a follower that receives no entries still answers probes
+//!   quickly.
+//! - Without the wait after each loss, a preferred node that keeps freezing would cost a failover each time.
+//! - An operator's choice does not outrank a sickness that begins later, which the operator could not know.
+//!
+//! Nothing is stored, so rollbacks are unaffected. But a restart loses the counts, and an election loses that
+//! of futile moves. A sickness that adds less than about 7 ms looks like a distant zone, and is tolerated. A
+//! slow link to the clients goes unseen.
+//!
+//! A threshold for each cause would miss the unlisted causes. Shorter election timeouts would depose a leader
+//! for one blip, and could not choose its successor.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

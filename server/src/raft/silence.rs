@@ -11,6 +11,15 @@
 //!
 //! No grant, renewal or read depends on this. It decides when votes are asked for, which leader is
 //! named, and which requests are refused at once because nobody can answer them.
+//!
+//! The allowed silence grows from `election-max-ms` up to one second, so round trips above about half a second
+//! need longer configured timers. On a slow link, a renewal may take two round trips. A separate failure
+//! detector that measures round trips would add nothing, because the gaps already contain them, and the load
+//! too.
+//!
+//! Followers answer heartbeats without waiting for their disks, so slow disks delay no renewal. If too many
+//! store nothing for 5 s, the leader reports that it is stuck. A node counts no silence while it waits for its
+//! own disk: it owes the leader an answer then, and could not vote.
 
 use std::time::Duration;
 

@@ -2,7 +2,10 @@
 //!
 //! The driver always goes to the back of the run queue. If no task was woken since its last turn,
 //! the queue is empty: it then submits and waits in one system call, until the next timer is due.
-//! So glommio's own reactor has nothing to do (decision 016).
+//! So glommio's own reactor has nothing to do.
+//!
+//! That reactor needs about eleven system calls per wake-up, which makes it slower than epoll. A lone commit
+//! wakes the cores of three nodes about seven times.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -30,7 +33,7 @@ const GLOMMIO_ENTRIES: usize = 16;
 /// Entries of the core's ring. Recent kernels count rings as locked memory.
 const RING_ENTRIES: u32 = 128;
 /// With one task queue there is nothing to preempt, and each expiry is a chance for glommio to park
-/// by mistake (decision 005).
+/// by mistake (`executor::pulse`).
 const PREEMPT_AFTER: Duration = Duration::from_mins(1);
 /// While tasks keep waking each other, the ring and the timers get a turn after this time.
 const BUSY_TURN_NS: u64 = 400_000;

@@ -1,4 +1,8 @@
-//! The polling mode: an idle core keeps looking for work, and so need not be woken (decision 032).
+//! The polling mode: an idle core keeps looking for work, and so need not be woken.
+//!
+//! It is off by default, and `leasehold_clock::wait` has its rules. A polling node always looks busy, so heap
+//! trimming detects idleness by counting applied commands. Polling only for 200 µs before each sleep gained
+//! nothing.
 
 use std::cell::RefCell;
 

@@ -1,6 +1,11 @@
 //! The runtime of one core: glommio on `io_uring`, or tokio's single-threaded runtime on epoll.
 //!
-//! Both are one type, so that the server and openraft are compiled once (decision 012).
+//! Containers forbid `io_uring` by default, so each core picks one at its start. Both are one type, because the
+//! server and openraft are generic over `Env`, and a second one would compile them twice. The variants cost
+//! only one branch per spawn, read, write and sync.
+//!
+//! On epoll, a dedicated thread syncs the log, so that no sync waits for the creation of a segment. Such a node
+//! appends `+epoll` to its version, because the status frame cannot grow in version 1 of the protocol.
 //!
 //! A spawned task is only scheduled and never runs on the stack of the code that spawns it, as it
 //! does with glommio's own `spawn_local`. That code may hold a borrow that the task needs.

@@ -1,6 +1,6 @@
 //! The timers of one core: a sorted map of sleeping tasks. On `io_uring` the earliest deadline is the
 //! timeout of the driver's wait; on epoll it sets one `timerfd`. tokio's timers would round every sleep
-//! up to a millisecond, and glommio's do not run (decision 010).
+//! up to a millisecond, and glommio's do not run (see the parent module).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

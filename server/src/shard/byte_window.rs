@@ -10,6 +10,17 @@
 //! - If a link has become longer, its commits still come close together, so the window grows all the same.
 //!
 //! It remembers nothing older, so no overload leaves anything behind.
+//!
+//! The window has from 16 to 512 KiB. So a sudden burst takes a round trip for each doubling from 16 KiB, which
+//! is about 150 commands, and each busy shard may have that much in flight. A follower that catches up is
+//! outside both windows. A full link still makes its leader look slow, so the leadership may move.
+//!
+//! Rejected:
+//!
+//! - Only one window, sized by probes. A probe waits behind the entries, so a full link looks long, and opens
+//!   the window. On 10 Mbit/s, that cost the leader its majority.
+//! - A fixed limit. One that fills a link of 20 ms is a queue of most of a second on 10 Mbit/s.
+//! - Using the link's baseline. It rises while the link is full, and the queue with it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -12,6 +12,13 @@
 //! - A client's own close or abandon is no chore. It waits behind that client's other commands, and for nobody else's.
 //! - An operator's request is answered by its deadline, as in `slot`.
 //! - The clean-up speeds up while clients take locks faster than it ends them.
+//!
+//! A step has 256 leases and keys. Several are in flight only if commits are slow. So after many clients die,
+//! listings, watches and quotas show their uncontended locks for some seconds longer.
+//!
+//! Only yielding while applying would let heartbeats pass, but requests would still wait behind the expiries. A
+//! large session is ended by one command, because several would change the state machine's rules, and a session
+//! has at most 4,096 keys.
 
 mod backlog;
 mod triage;

@@ -6,6 +6,10 @@
 //!
 //! Neither takes a key from a holder who may still use it. A wait is only cancelled, never released
 //! after its grant, and holds end as with `ForceRelease`.
+//!
+//! The leader looks before its fence counts, and when it takes over. The registering node cancels a wait unless
+//! the client returns with a new credential within a second. If that node is down or has restarted, the wait
+//! stays until `end-sessions` removes it, which `tenant revoke` and `tenant remove` run.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

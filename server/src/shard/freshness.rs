@@ -9,6 +9,9 @@
 //! granted its key without learning of it. So waits are answered with `resync` much sooner: as soon
 //! as an election would be over and another node could report the grant. Watchers are sent away at the
 //! same time, but only once: if no other node is current either, they must stay somewhere to be told so.
+//!
+//! The node asks five times a second. If it cannot show for 3 s that it is current, its watchers hear so within
+//! another 5 s, and again when it is current. Waits get `resync` after 600 ms, or later on slow hardware.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
 //! Switches a shard to the rules of this release, as soon as every member knows them and none has `rollback-to`
-//! (docs/contributing/decisions/029-new-rules-start-with-a-command.md). Every log begins with the first rules, so
+//! (docs/contributing/DECISIONS.md#new-rules-start-with-a-command). Every log begins with the first rules, so
 //! that all replicas replay it alike.
 
 use std::cell::Cell;

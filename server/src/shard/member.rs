@@ -5,6 +5,16 @@
 //! then on nothing is done for an older one. Invariants: a node gets a vote only if it passes a
 //! canvass, or if it had a vote before the operation that is being undone; voters are removed
 //! only while the future voters could commit.
+//!
+//! A leader takes a step only in the term of that fence, and only on the membership that it has checked. So in
+//! each log, no change for an older version follows a newer fence, whatever a deposed driver still sends.
+//! Checking only the membership's log position would not do: a step with nothing to do leaves no trace, so a
+//! late step of an undone operation could still be accepted.
+//!
+//! Adding or removing one voter takes one log entry. That is safe because every old majority overlaps every new
+//! one, and a leader first commits an entry of its own term. A replacement goes through a joint membership.
+//! That can only be completed or undone, because the log's format has no room for a third set of voters. An
+//! outgoing leader first hands over to the most up-to-date node that stays.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

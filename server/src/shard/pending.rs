@@ -1,5 +1,4 @@
-//! The commands that wait for a proposal, in one fair queue
-//! (docs/contributing/decisions/037-one-fair-queue.md).
+//! The commands that wait for a proposal, in one fair queue.
 //!
 //! The leader's own commands, such as expiries, get as much as all clients together. Identities share the
 //! clients' half equally, and so do the programs of one identity, the processes of one program, and the connections
@@ -8,6 +7,28 @@
 //!
 //! The end of a session is *favoured* (`fair`). It has only the TTL, and afterwards the same work would take the
 //! leader's half anyway. It stays in its connection's line, so that it overtakes nothing.
+//!
+//! In a FIFO queue, a quiet client would wait behind a busy client's whole backlog. Fairness has a price:
+//!
+//! - The leader's commands and those of clients can overtake each other. Whatever depends on their order must
+//!   wait for the outcome.
+//! - A busy client gets less throughput, because its entries are smaller.
+//! - A lock with waiters does not overtake the other closes of its holder's process.
+//!
+//! An expiry costs less than its grant, so half of the log lets expiry keep up. A turn has up to 32 commands,
+//! so that their answers share a packet.
+//!
+//! | rejected | why |
+//! |---|---|
+//! | rate limits by default | They leave capacity unused, and a wrong one causes an outage. |
+//! | equal shares per connection | A program with 300 connections left another under 50 operations a second. |
+//! | equal shares per process | A job of 200 processes leaves a service at most a fifth of what it asks for. |
+//! | shares per label, whatever the connection | One connection's commands could overtake each other. |
+//! | naming the connection in forwarded requests | That needs a new message, which older followers lack. |
+//! | one command in a turn | Each answer travels alone, which halves the throughput of a job of 200 processes. |
+//! | closes and abandons as clean-up | They wait among mass expiries, and overtake earlier releases. |
+//! | only a lower cost for a close | Its share still shrinks with more processes, and small sessions gain nothing. |
+//! | a separate line for closes | They would overtake their connection's commands, or be overtaken. |
 
 use leasehold_protocol::command::Command;
 

@@ -6,6 +6,21 @@
 //! exceed it. That costs the others at most one entry per commit.
 //!
 //! It has no clock and does no I/O; `propose` drives it.
+//!
+//! On a network disk, a command could wait for more than two syncs: for room among the proposals, for the
+//! running sync, and for its own. So proposals are evenly spaced, and syncs overlap (`wal::overlap`).
+//!
+//! Each entry costs every node a message and a wake-up. So on a fast disk, and while other proposals are in
+//! flight, a small batch waits up to 2 ms for the leader's running sync. It could not be synced earlier anyway.
+//!
+//! Rejected:
+//!
+//! - Only one proposal in flight. That is quicker on loopback, but adds up to a round trip between distant
+//!   nodes.
+//! - Four or more in flight. On two cores, they cost more processor time than they saved in waiting.
+//! - Spacing by the mean commit time. Each stall lengthened the pauses after it.
+//! - Not waiting for the running sync on a fast disk. That was about a tenth slower at 10,000 operations a
+//!   second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,6 +5,9 @@
 //! how long a lease may still run. A stale read is answered by the node that receives it. The first
 //! one after a while waits briefly, so that the node can tell the age of its state (see
 //! `freshness`).
+//!
+//! A linearizable read at a follower thus costs one more hop, but the follower would need the same round trip
+//! to get a read index. A node without a leader answers `not_leader` instead of an old value.
 
 use std::cell::Cell;
 use std::rc::Rc;

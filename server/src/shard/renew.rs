@@ -9,6 +9,13 @@
 //!
 //! A round costs several times as much as the renewal itself. So routine renewals that arrive close together
 //! wait for the same one.
+//!
+//! Such a renewal takes its number first, so the argument is the same. A renewal does not wait if it is alone,
+//! early, late, empty or the first of a term, or if its answer has news. Each still takes three packets.
+//!
+//! Waiting for the next heartbeat instead could take 60 ms, and a client's library suspects the node after
+//! 25 ms. Renewing under a leader lease, without a round, would make safety depend on the nodes' clocks during
+//! an election.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -5,6 +5,9 @@
 //! a read-index round that began after deadline + pad. From then on the lease is not renewed until
 //! the proposal is definitely refused. An unknown outcome needs no retry: either the entry is
 //! applied, or this term is over, and the mark with it.
+//!
+//! If the client's close has reached this leader, and no renewal or acquire since, the leader proposes that
+//! close instead of the expiry. The client has finished its work, so no lock-delay is needed.
 
 use std::rc::Rc;
 use std::time::Duration;

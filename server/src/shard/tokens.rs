@@ -3,6 +3,16 @@
 //! even if the state is an old copy, or has waited while another cluster ran.
 //!
 //! The time is the latest that a quorum's clocks have reached, so one wrong clock cannot move the counter.
+//!
+//! A cluster of one node has no such protection. If most clocks are ahead, the tokens stay ahead, and `status`
+//! names a `token-floor`.
+//!
+//! The command travels in front of the first request. So an idle shard writes nothing, and no request waits for
+//! another commit. A new leader's first request waits for one round trip, and up to 50 ms more if clocks differ
+//! by over a second. Tokens jump at each change of leader.
+//!
+//! An old copy of the state still forgets locks and revocations. A quarantine after every restart of all nodes
+//! would protect those locks, but would turn each power cut into ten minutes without grants.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

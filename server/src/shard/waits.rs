@@ -4,6 +4,13 @@
 //! of the wait: either it applies the end after the registration, or the command's own outcome
 //! reports it. The newest registration of a (lease, number) wins, but only over one with the same
 //! secret.
+//!
+//! There is no message that attaches a client to its waits. After a reconnect, it sends each waiting acquire
+//! again under its number, and gets the remembered outcome. That costs one log entry per batch of them.
+//! Outcomes are remembered anyway (G5), and an attach would race with the commands that are applied meanwhile.
+//!
+//! A node that installs a snapshot may skip events. So it answers its waits with `resync`, and their clients
+//! send them again.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -10,6 +10,20 @@
 //! A full link delays the probes too, so this window does not protect links. `byte_window` does.
 //!
 //! Sizes are in the units of `cost`.
+//!
+//! On slow links and disks, the window lets a shard commit at most about 170,000 commands a second, or a
+//! quarter of that if each has its own connection.
+//!
+//! Rejected:
+//!
+//! - A fixed window. One that suits memory wastes a slow disk or link.
+//! - A larger window. A quiet client waits 30 to 40 % longer beside large values or many connections.
+//! - A larger window for a lone client. One command of a cron job then changes that client's throughput.
+//! - Sizing it by observed commits. That needs the time without load, which a new leader under load cannot
+//!   measure. On links of 20 ms, a change of leader cut the rate to a quarter for ten seconds.
+//! - Sizing it by the predicted commits of `raft::placement`, or by raw round trips and syncs. These grow with
+//!   the load, and so would the window.
+//! - Sizing it by a link's baseline. That takes minutes to follow a link that slows down.
 
 use std::time::Duration;
 

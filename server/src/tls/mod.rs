@@ -10,6 +10,9 @@
 //!
 //! Invariants: new keys replace the old ones together or not at all; a connection keeps those with which
 //! it was made, but ends when a new one with the other side's certificate would be refused.
+//!
+//! Resumption would still pay for the key exchange, need shared ticket keys, and skip the check of a
+//! certificate's expiry and CA. `remembered` saves some of the work instead.
 
 mod chain;
 mod credentials;

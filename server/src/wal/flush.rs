@@ -4,6 +4,10 @@
 //! all shards. Meanwhile the next batch gathers in staging. It follows when that sync has ended, or
 //! earlier on a slow disk (`overlap`). The task owns the writer, and gives up a running sync only
 //! after a failure: a sync whose result is lost could not be trusted.
+//!
+//! One `fdatasync` makes the whole batch durable, which has up to `batch_len_max` bytes. On a tmpfs it is
+//! skipped. After 100 ms of silence and at the end, the task writes a *seal*, whose `durable_seq` proves that
+//! everything before it was durable. After that, the log writes nothing by itself.
 
 use std::future::pending;
 use std::rc::Rc;

@@ -12,10 +12,49 @@
 //!   operation is repeated;
 //! - both the waiting bytes and the used disk space are bounded (G9).
 //!
-//! The modules: `record`, `header` and `checkpoint` define the format; `scan`, `replay` and
-//! `survey` read it; `ledger` tracks what is durable and which segments are needed for that;
-//! `staging`, `writer`, `flush` and `overlap` write; `spares` creates and deletes segments; `recover` opens a
-//! log. docs/contributing/WAL.md describes the format and its reasons.
+//! The modules: `record`, `header` and `checkpoint` define the format; `scan`, `replay` and `survey` read it;
+//! `ledger` tracks what is durable and which segments are needed for that; `staging`, `writer`, `flush` and
+//! `overlap` write; `spares` creates and deletes segments; `recover` opens a log. docs/contributing/FORMATS.md
+//! has the bytes.
+//!
+//! # Failure
+//!
+//! The first failed write, sync, rename or deletion ends the log. All waiting callbacks and all later calls get
+//! the error, and the node exits with `storage_failed`. Repeating a failed `fdatasync` would be unsafe: Linux
+//! has marked the pages as clean, so a second one "succeeds" without writing them.
+//!
+//! # Disk use
+//!
+//! A log uses at most `(segments_max + spare_segments + 3) × segment_len`, which is 68 × 16 MiB by default. The
+//! three are the blank segment for the next start, one in the making, and a start's new segment. In practice it
+//! uses the live entries, up to two more segments, and two blank ones. In memory it has the mapped active
+//! segment, the spare and the staged records. At the start it has one segment at a time, and all live entries.
+//!
+//! At the start and after every new segment, a shard that alone pins more than `pin_bytes_max` of older
+//! segments takes a snapshot, and purges its log up to the previous one. An idle shard stores the same snapshot
+//! twice, so that its whole log can go. `raft::compact` bounds what followers pin.
+//!
+//! If the log grows all the same, these steps follow:
+//!
+//! 1. When less than a quarter of `segments_max` is left, every shard that keeps anything is asked for a
+//!    snapshot, every two seconds. The same happens if the disk was full when a segment was created in advance.
+//! 2. While few segments are left, leaders refuse what adds to their state, with `busy`.
+//! 3. If the log grows by another sixth, a follower refuses new entries. The leader sends them again later.
+//! 4. A log that reaches `segments_max` fails, and names the shards and what they pin. It can always be opened
+//!    again, with one more segment, and purged.
+//!
+//! Steps 2 and 3 come earlier on a node with little memory, because entries are also kept there (`memory_max`).
+//!
+//! If the disk is too full for a snapshot, the log is purged up to the previous one, and the snapshot is tried
+//! again later. A node with peers refuses nothing on that account. It continues until its log needs the space,
+//! and then fails, so that another node can lead. A single node refuses what adds to its state once half of its
+//! last segment is used.
+//!
+//! # Tests
+//!
+//! `cargo test --workspace --test wal -- --include-ignored` runs those in `server/tests/wal`. `hostile` mutates
+//! logs, `raft/snapshot/crash.rs` cuts the power during snapshots, and `server/tests/simulated/raft/pins.rs`
+//! checks the bounds on disk use.
 
 mod checkpoint;
 mod config;

@@ -5,6 +5,18 @@
 //!
 //! So overlapping keeps an account. It earns credit while records become durable sooner than they would
 //! with one sync at a time, and loses credit otherwise, whatever the cause. Without credit it pauses.
+//!
+//! Up to four syncs overlap, if they take at least 0.8 ms. They begin a quarter of a sync apart, and at least
+//! 0.4 ms. If that saves less than a tenth of the wait, it pauses for between a second and a minute. This
+//! covers throttled volumes, shared disks and scarce processors. Backing off after several slow syncs would not
+//! do: throttling by time slices delays only the running syncs.
+//!
+//! Overlapping has a price. Each sync takes at least 4 KiB of the log, even under light load. A busy log grows
+//! by 4 to 10 MB a second, which costs more segments, snapshots and processor time. A new segment delays
+//! commits by up to two syncs.
+//!
+//! Syncs overlap only on ext4 and XFS, and not with pages above 4 KiB. `overlap-syncs = false` turns it off.
+//! `writer` explains why it is safe.
 
 use std::time::Duration;
 

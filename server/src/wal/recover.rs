@@ -21,6 +21,11 @@
 //!
 //! Most of a full disk may be old segments, and only a log that is open can be purged. So a running log
 //! leaves a blank segment for the next start (`spares`).
+//!
+//! The next start asks all shards for snapshots, and purges the log up to the previous ones. This matters
+//! because nodes with equal disks fill up together.
+//!
+//! Step 2 includes the newest header because a killed process may have left it unsynced.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

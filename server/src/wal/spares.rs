@@ -8,6 +8,14 @@
 //!
 //! A running log never takes the last blank segment. The next start needs one before the log can be
 //! purged, and the disk may have filled up.
+//!
+//! A blank segment is filled with zeroes, synced and renamed, and then the directory is synced. Commits wait
+//! while the disk writes these zeroes. So a running log sends them to the device in pieces, with pauses. It
+//! syncs only at the end, because each sync of a growing file commits the file system's journal.
+//!
+//! Segments without live entries are deleted once the active segment's opening is durable. The oldest goes
+//! first, and each deletion is synced before the next, so that `survey` can tell a deleted file from a lost
+//! one. Segments are not reused: that gains only 2 %, and release 0.1.0 relies on their zeroes.
 
 use std::collections::VecDeque;
 use std::io;

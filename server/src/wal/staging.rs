@@ -3,6 +3,9 @@
 //! It does no I/O; payloads are shared with the caller, not copied. The front of the queue is in
 //! flight, and new records are added behind it. A lazily saved commit position is queued
 //! only when a batch takes everything before it, so it is never written before its entries.
+//!
+//! `append` refuses with `Busy` while more than `staged_len_max` bytes wait, and `room` waits for space. An
+//! empty queue takes an append of any length. Votes and marks have 1 MiB more room.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -2,6 +2,35 @@
 //!
 //! It is owned by one task (recovery, then the flush task). Several syncs may run at once, each for
 //! pages of its own. They count in the order in which they began, whichever ends first.
+//!
+//! Each payload is copied once, into the segment, and its checksum and `durable_seq` are computed then. Nothing
+//! is stored into a page that a sync is writing, because the core's thread could have to wait for the device.
+//!
+//! When a record does not fit, everything stored is synced and acknowledged. Then a blank segment's header is
+//! synced alone. A checkpoint and the rest of the batch follow, with one sync. Room for a seal always remains.
+//!
+//! # Why overlapping syncs are safe
+//!
+//! 1. Syncs share no page. A batch ends with *padding* up to the next 4 KiB, or else the next batch waits. So
+//!    each sync alone is responsible for its pages.
+//! 2. If a later sync ends first, it acknowledges nothing until all earlier ones have succeeded. Nor does it
+//!    advance the ledger or `durable_seq`. So what is acknowledged is still a prefix of the log.
+//! 3. No sync can miss its own error, because each has its own open file (`disk::segment`). It may also report
+//!    another sync's error, which only ends the log a little earlier.
+//! 4. Recovery sees nothing new. A power cut may leave any pages of the running syncs. All their records have a
+//!    `durable_seq` below the first record of the oldest one, so together they look like one unfinished flush
+//!    (`scan`). Padding has the `durable_seq` of its batch, so it proves nothing about that batch.
+//! 5. A new segment and the end of the log wait for all syncs, because a header and a seal vouch for what
+//!    precedes them.
+//!
+//! Padding consists of records that every release reads and ignores. A new kind of record would prevent a
+//! rollback. A log that is half full gets no padding.
+//!
+//! # Larger pages
+//!
+//! Kernels for Arm have pages of 4, 16 or 64 KiB. A sync writes whole pages, and with them the acknowledged
+//! records, or even the header, that share a page with new records. A power cut may tear that write, but no
+//! stored byte ever changes. So if each sector is either old or new, all that was durable is still there.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

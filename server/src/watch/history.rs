@@ -1,5 +1,8 @@
 //! The last events of a shard, bounded in bytes. A watch that starts at a past position gets them
 //! first. They are kept in pieces of whole revisions, and the oldest piece is dropped as a whole.
+//!
+//! A node divides its memory for them evenly among the shards. Each gets room for at least about 8,000 events
+//! of ordinary size.
 
 use std::collections::VecDeque;
 

@@ -23,6 +23,11 @@
 //! So no single process that hangs or dies can keep the command running after the end of validity.
 //! docs/reference/supervision.md lists what is out of reach. The commands of a group are supervised
 //! in the same way (`partition`).
+//!
+//! Only one process group can read a terminal. If the command had its own there, a pager behind it would get no
+//! keys, and Ctrl-C would never reach a calling script. The price is that `kill 0` in the command also reaches
+//! the caller, as under `flock`. There is no flag for this, because every user of a terminal would have to run
+//! into the fault first. Supervision relies on a subreaper, and not on groups.
 
 mod alarm;
 mod clock;

@@ -12,6 +12,9 @@
 //! - A lease is in the batch that it names, and in no other.
 //! - A member's copies are those of its lease while that is calm.
 //! - A member's next event is not before the batch's `watched_at`, or its own timer is set.
+//!
+//! A batch has up to 1,024 leases, in the order of their ids. Its timer rings by the time the first hold is at
+//! risk, and from then on each lease has its own.
 
 use std::sync::Arc;
 use std::time::Duration;

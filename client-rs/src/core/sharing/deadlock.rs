@@ -25,6 +25,18 @@
 //! An acquire can lose its places for ever in two cases. Endless waits for one of its keys may fill even the
 //! further side sessions. Or the cluster may refuse side sessions: then the acquire stays twice as long after each
 //! refusal, which is enough for every queue that moves in its presence.
+//!
+//! A requeue costs four more commands. A session has at most four side sessions, or eight if their waits do not
+//! end. Rejected:
+//!
+//! - Always queueing again in the same session, for longer each time. If the queue moves only in the acquire's
+//!   absence, no stay is long enough.
+//! - A session for every acquire of several keys. Each would cost two more commits, although few block anybody.
+//! - Never more than four side sessions. Four endless waits would starve a fifth acquire, or make its deadlocks
+//!   ever longer.
+//! - One for each endless wait. One process could use up its tenant's quota.
+//! - Moving the blocked tasks instead. They may never stop coming, and must keep their order across sessions.
+//! - Several places per session. Changing the state machine would prevent a rollback.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -9,6 +9,10 @@
 //! requests get an *overflow* connection to the same node.
 //!
 //! Invariant: while requests wait in a queue, others have its permits, whose return moves the queue.
+//!
+//! With a timer for each waiting request, 50,000 tasks would keep a client busy with timers. And if acquires
+//! could use all 16,384 requests of a connection, releases and renewals would wait behind them. An overflow
+//! connection counts towards a `connections` quota.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

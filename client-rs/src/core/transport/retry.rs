@@ -3,6 +3,8 @@
 //!
 //! Two more cases depend on the client's state: the end of a waiter's lease (`patience`), and a new
 //! cluster in place of the client's own (`cluster`).
+//!
+//! All quotas share one error code, so a `rate` quota is recognised by its message, which must not change.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Asks and changes the directory's running cluster, by running `leasehold` as its administrator. Only
 //! its exit code and its JSON are interpreted.
+//!
+//! Linking the client library instead would put a second runtime into the server.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;

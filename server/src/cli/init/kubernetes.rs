@@ -1,5 +1,13 @@
 //! The Secrets and the chart's values, for a directory whose nodes run on Kubernetes. They follow from
 //! the directory's other files, and are written again after every change.
+//!
+//! Each directory gives its Secrets their own `type`. That field is immutable, so `kubectl apply` cannot mix
+//! two clusters.
+//!
+//! Old values can describe fewer pods than the cluster has members. So the chart inspects the running cluster
+//! (`_guards.tpl`). Requiring `members` instead would break releases that were installed without it.
+//! `helm rollback` and `helm template` cannot inspect the cluster, so only `status` and an alert report the
+//! pods that they remove.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -4,6 +4,13 @@
 //! The copy consists of the nodes' permissions files, with which a new node starts. The directory also
 //! records the cluster and the edition that those files are based on. So a command can tell an old
 //! copy, which it may update, from a copy with changes that the cluster has lost in a restore.
+//!
+//! The edition alone would not do, because editions repeat after a restore. Nor would the files' dates, because
+//! a copy gets new ones. A directory that is not a known ancestor of the policy needs `--replace` if it
+//! differs. Overwritten files are kept.
+//!
+//! A policy that a directory has applied ends with a comment that says so. `leasehold policy apply` then only
+//! adds to it. The directory is what survives a loss, and would undo a withdrawal that it has not seen.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,9 @@
 //! Keeps revocations in the text of a permissions file. They only grow, so that any two copies can be
 //! joined, whichever is newer.
+//!
+//! A node's certificates are revoked by date, in a line that earlier releases take for a comment. A node that
+//! is down cannot be asked for its certificate, and no directory knows them all. A certificate that names no
+//! node must be revoked by its serial number.
 
 use std::fmt::Write as _;
 

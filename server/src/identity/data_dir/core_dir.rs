@@ -1,4 +1,8 @@
 //! The directories of the cores' logs and snapshots.
+//!
+//! A missing log looks like one that was never started. But with a new log a node would forget its votes and
+//! entries, and a single node would reissue its tokens. So once the log is durable, and before its first vote,
+//! the node creates `core-N.begun` outside the log's directory.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -11,6 +11,25 @@
 //! client becomes idle too, because it renews nothing.
 //!
 //! Invariant: no lock depends on a slot. A guest may lose its socket (`sockets`), but can connect and renew again.
+//!
+//! That matters after a restart, a failover or a broken link. Every holder then needs a new connection within
+//! its TTL, just when others have taken all slots, or its own dead connections have. A gateway's client counts
+//! as one that returns, because its caller may hold a lock already.
+//!
+//! A session without a slot, even an empty one, may cost a handshake for each renewal. A holder beyond its
+//! identity's `connections` quota can take further locks, which the other quotas limit.
+//!
+//! Rejected:
+//!
+//! - Refusing new clients at their hello. A client that was given its cluster's name, as `init` arranges, sends
+//!   no cluster id there, so a holder looks like a new client.
+//! - Refusing a waiter's repeated acquire. It would get the lock without hearing of it, and block its queue.
+//! - Closing connections in use for a smaller tenant. Their clients return at once, and waiters and watchers
+//!   lose their connections. Quotas keep room without that.
+//! - Never taking an idle connection's slot. One program that leaks connections would keep everybody from
+//!   locking.
+//! - Answering `busy` to every request without a slot. The client would keep asking this node, although others
+//!   have room.
 
 use std::cell::Cell;
 use std::rc::Rc;

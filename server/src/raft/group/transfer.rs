@@ -1,8 +1,26 @@
-//! Transfer of the leadership, on the leader (docs/contributing/decisions/023-a-transfer-can-be-called-off.md).
+//! Transfer of the leadership, on the leader.
 //!
 //! The leader goes on leading until it is asked for its vote. It only holds back new entries for a
 //! moment, so that the successor's log can be complete. So a transfer that fails changes nothing.
 //! openraft's own transfer is not used, because it ends the heartbeats for good.
+//!
+//! That would cost every lock if the leader's disk hangs beside a dead follower. Such a leader cannot commit,
+//! but still renews leases. No other node can be elected, since a vote must be stored.
+//!
+//! 1. The first candidate that passes a quorum check is the successor. Without one, the leader refuses. Health
+//!    reports would not be enough: they can be seconds old, and transfers by hand or at a stop do not use them.
+//! 2. The leader holds back new entries, but continues heartbeats and renewals.
+//! 3. The successor catches up. It stands for election if a second check passes and the leader has not resumed
+//!    (`succession`). This time, a voter counts only if its log is no longer than the successor's.
+//! 4. If no other node leads in time, the leader accepts entries again.
+//!
+//! On a congested link, each of these messages can take seconds. So a slow leader that can still sync within a
+//! failover time skips step 1, and pauses its heartbeats for at most 5 s. That is safe because it can still
+//! vote and store entries, so the others hold an ordinary election.
+//!
+//! The checks cost two more syncs, one of them while grants wait. A failure after step 1 delays grants by about
+//! 300 ms, plus five times the duration of that step. A fault between the check and the votes still costs an
+//! election.
 
 use std::cell::Cell;
 use std::future::pending;

@@ -5,6 +5,13 @@
 //! Whoever knows another process with the same directory asks it for signs of life. If it answers
 //! although the other one has connected, both are alive, and the one that was connected for less time
 //! is refused. A restart never looks like that, because the old process cannot answer any more.
+//!
+//! Copies that vote for different candidates in one term can make two leaders, which voids every guarantee.
+//! Only the answer to a ping proves life, since a kernel still sends what a dead process has written.
+//!
+//! The nodes compare every two seconds. So copies that start together, and reach different nodes, can both vote
+//! for about four seconds. Each looks like a node that restarts while another is down. Forbidding that would
+//! stop the service in a much likelier case.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,8 +1,27 @@
-//! Finds out that a leader's process is gone: its connections have ended, and a new one is refused
-//! (docs/contributing/decisions/014-failover-on-evidence.md).
+//! Finds out that a leader's process is gone: its connections have ended, and a new one is refused.
 //!
 //! Nothing else counts. A living process loses connections too, and silence, or a connection that
 //! is accepted and then ends, may be the work of the network or of a crowd at its port.
+//!
+//! With that evidence an election begins at once, where counting silence would take about 290 ms. The address
+//! that must refuse is the last one that worked, or all of them if none is known. A later process of that node
+//! that answers there is as good as a refusal. The leader's next frame cancels the evidence.
+//!
+//! Each voter needs its own evidence, or waits out the silence. So there is no new message, and old nodes take
+//! part at their own pace. A voter that refuses a candidate is asked again, because it may be about to notice
+//! too. If nobody is elected, the usual timeouts take over.
+//!
+//! False evidence costs at most an election, and only if a majority has it. Raft allows elections at any time,
+//! and a new leader counts leases from its own start, which follows every acknowledged renewal. Three simpler
+//! rules would cause needless elections: trusting a closed connection (when a proxy restarts), believing
+//! another follower (when one link breaks), and shorter timeouts (on a busy machine).
+//!
+//! Limits:
+//!
+//! - A firewall that resets and refuses a leader's connections to a majority causes an election at once.
+//! - Behind a proxy that accepts connections for a dead node, failover is no quicker than for a silent host.
+//! - A hanging DNS look-up adds up to 50 ms.
+//! - Large nodes are noticed later, because Linux frees their memory before it closes their sockets.
 
 use std::collections::BTreeMap;
 use std::rc::Weak;

@@ -1,7 +1,13 @@
 //! The pulse of a core: a task that ticks, and measures how late its ticks are. When they stop, the
-//! watchdog wakes the core, which glommio may have parked by mistake (decision 005).
+//! watchdog wakes the core, which glommio may have parked by mistake.
 //!
 //! An idle core ticks rarely, so that an idle server needs almost no processor time.
+//!
+//! glommio-ng 0.12.0 can park an executor that has runnable tasks, if its preemption timer expires between
+//! being set and the next look at the run queue. The ring's driver is such a task, so no socket or timer would
+//! wake the core again. We set that timer to one minute, so the fault needs a process that is paused for a
+//! minute at that very moment. The watchdog checks each core every 150 ms. A wrong park therefore lasts at most
+//! about 300 ms, and loses no completion or wake-up.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -6,6 +6,9 @@
 //! Invariants:
 //! - Each chore has an entry in `order` under its present demand. Other entries are obsolete, and are skipped.
 //! - `deadlines` lists exactly the chores that have one.
+//!
+//! Nothing has strict priority, which would starve whatever is not known to be wanted. Records of remaining
+//! times get only a small share.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,9 @@
 //! | when the chore arises | `triage` finds the waiter, and gives the chore its demand |
 //! | later, and queues | `promote_blockers` raises the demand |
 //! | later, and could be refused | `push_after_chores` does the chore first |
+//!
+//! The state has an index for this. Scanning 500,000 silent leases for those with waiters would delay a
+//! takeover by almost a second.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
 //! Leasehold decides when elections take place. openraft's own timer and leader lease must neither
-//! start nor delay one (docs/contributing/decisions/008-elections-follow-measurements.md).
+//! start nor delay one.
 
 use std::time::Duration;
 

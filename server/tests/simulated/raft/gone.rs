@@ -1,5 +1,4 @@
-//! A leader whose process is gone is replaced at once, and no other one
-//! (docs/contributing/decisions/014-failover-on-evidence.md).
+//! A leader whose process is gone is replaced at once, and no other one.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! What keeps log segments from being deleted: a leader's disk use is bounded whatever a follower
-//! or another shard does (docs/contributing/WAL.md).
+//! or another shard does ("Disk use" in `server/src/wal/mod.rs`).
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -8,6 +8,10 @@
 //! reached its node's host (`transport::keepalive`).
 //!
 //! Invariant: a node gets at most one handshake at a time, and none while it answers.
+//!
+//! In the last third of a TTL, a pause between attempts takes at most a third of the remaining time, down to a
+//! small floor. Shorter pauses for all clients would be worse: thousands of idle ones would delay the election
+//! after a node's loss.
 
 use std::time::Duration;
 

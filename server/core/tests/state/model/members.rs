@@ -1,4 +1,4 @@
-//! The naive model of the member table (`docs/contributing/decisions/006-membership.md`): a set of
+//! The naive model of the member table: a set of
 //! voters, a list of all nodes ever admitted, and one record for the change in progress.
 //!
 //! It shares nothing with the crate but the types of the protocol.
