@@ -22,6 +22,7 @@ pub struct Metrics {
     /// Renewals of leases that the cluster acknowledged.
     pub renewals: u64,
     /// From the first attempt of a renewal to its answer. One message may renew several leases.
+    /// With many holders, it includes up to 4 ms of batching.
     pub renewal_latency: Latency,
     /// How often a hold became at risk.
     pub at_risk: u64,

@@ -1,5 +1,5 @@
 //! The byte format of a backup, written and read piece by piece.
-//! `docs/contributing/BACKUP_FORMAT.md` draws it.
+//! `docs/contributing/FORMATS.md#a-backup` draws it.
 //!
 //! This module defines the file's layout and its checksums; `leasehold_core::backup` defines the
 //! meaning of the shards' bytes. It does no I/O. Every byte is covered by at least one checksum,

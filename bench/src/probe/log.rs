@@ -17,7 +17,7 @@ use crate::stats::Latencies;
 const LOG_LEN: u64 = 16 * 1024 * 1024;
 
 /// Length of the writes that fill it. Larger ones would make each later sync write more than was
-/// changed: see "Why 4 KiB writes" in docs/contributing/WAL.md.
+/// changed: see the top of `server/src/disk/linux.rs`.
 const FILL_LEN: usize = 4096;
 
 /// An open log.

@@ -348,9 +348,10 @@ class Client(_library.HasHandle):
         After `timeout` seconds it returns anyway; what was not confirmed is free when the `ttl` has
         passed. Threads that wait for something of this client get a Closed error.
 
-        No lock is freed under running work: a `with` block, a partition's work, or another thread or
-        task that has acquired the lock. Such a lock is lost, but passes on only when it is released or
-        the `ttl` has passed, and its lock-delay follows. This call does not wait for that.
+        No lock is freed under running work: a `with` block, a partition's work, another thread that has
+        acquired or checked the lock, or another task that has acquired it. Such a lock is lost, but passes
+        on only when it is released or the `ttl` has passed, and its lock-delay follows. This call does not
+        wait for that.
         """
         self._close(timeout, Closer.here())
 

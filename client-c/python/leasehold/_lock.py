@@ -203,6 +203,9 @@ class Lock(_library.HasHandle):
 
         If another thread has checked the lock and may still run, the lock passes on only when that
         thread has stopped, or after the `ttl`. A `with` block does all this itself after an exception.
+
+        A thread has stopped once its next check has failed, or once it or its pool's task has ended.
+        Reading the token counts as a check.
         """
         users = self._users  # Another thread may acquire this object at once.
         with self._releasing(is_abandoned=True) as handle:

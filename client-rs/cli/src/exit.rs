@@ -72,7 +72,7 @@ fn next_step(code: ErrorCode, hindrance: Option<Hindrance>) -> Option<&'static s
             "The port is open. See \"A TLS handshake gets no answer\" in docs/operate/troubleshoot.md."
         }
         ErrorCode::UNREACHABLE if hindrance == Some(Hindrance::FullNode) => {
-            "The node is full. See \"When a node runs out of connections\" in docs/operate/neighbours.md."
+            "The node is full. See \"When a node runs out of connections\" in docs/operate/tune.md."
         }
         _ if hindrance == Some(Hindrance::ConnectionQuota) => {
             "Close other clients of this identity, or raise its quota `connections`: docs/operate/access.md."

@@ -1,4 +1,7 @@
 //! `history [KEY] [--prefix] [--since TIME] [--until TIME]`: who held a key, when, and how each hold ended.
+//!
+//! A holder that stops because its lock is about to expire has lost it too. A Rust guard that is merely dropped
+//! counts as a loss only if its session ends with a lock-delay.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use leasehold::admin::MemberOperation;
 
 use super::health::{Health, NodeState, OTHER_CLUSTER, Reported, Verdict, list};
 
-const REPLACING: &str = "docs/operate/members.md#replace-a-node";
+const REPLACING: &str = "docs/operate/upgrade.md#replace-a-node";
 
 /// Returns `None` if nothing is wrong, or if the nodes have named the step.
 pub(super) fn of(verdict: &Verdict, reported: &Reported) -> Option<String> {
@@ -43,7 +43,8 @@ fn finish(change: MemberOperation, verdict: &Verdict) -> Option<String> {
 fn without_quorum(verdict: &Verdict) -> String {
     let missing = verdict.with(NodeState::Unreachable);
     if verdict.could_elect() {
-        return "wait a few seconds for an election; if none succeeds, see docs/operate/sick-nodes.md"
+        return "wait a few seconds for an election; if none succeeds, see \
+                docs/operate/troubleshoot.md#cluster-states"
             .to_owned();
     }
     if missing.is_empty() {

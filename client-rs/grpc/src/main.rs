@@ -1,4 +1,5 @@
-//! `leasehold-grpc`: serves `leasehold.proto` through the client library (docs/operate/gateway.md).
+//! `leasehold-grpc`: serves `leasehold.proto` through the client library
+//! (docs/operate/install.md#run-the-grpc-gateway).
 //!
 //! Invariant: a granted lock belongs to its caller. Nothing here renews or releases it unasked, so
 //! the end of this process changes no lock.

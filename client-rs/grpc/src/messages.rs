@@ -81,7 +81,7 @@ pub(crate) fn handle(text: &str) -> Result<Detached, Status> {
 }
 
 /// Returns a validity for a caller's monotonic clock, which a time service may slow down by a tenth
-/// (docs/contributing/LEASES.md).
+/// (docs/contributing/PROOFS.md#a-detached-hold).
 pub(crate) fn valid_for(time: Duration) -> Time {
     (time / 10 * 9).try_into().ok()
 }

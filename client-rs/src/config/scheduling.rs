@@ -25,6 +25,18 @@ impl Config {
     /// The CPUs on which the library's threads run, on Linux. The default is the variable
     /// `LEASEHOLD_CPUS`, such as `0,2-3`, or else the CPUs with which the process started, avoiding
     /// isolated ones. This does not affect the threads of a tokio runtime.
+    ///
+    /// These cases differ from the default:
+    ///
+    /// - If the process starts on CPUs of `isolcpus`, the threads use the other CPUs, even outside the list of
+    ///   `taskset`. If a control group allows only isolated CPUs, name one.
+    /// - If the main thread is pinned before it loads the library, its CPUs count as those of the process. Name others.
+    /// - If the connecting thread has `SCHED_FIFO` and the process only one CPU, the threads get the next higher
+    ///   priority, if permitted. If every CPU already runs real-time threads, they keep its priority.
+    /// - They keep `SCHED_RR` of the connecting thread, and `SCHED_BATCH` or `SCHED_IDLE` of the process.
+    /// - A seccomp filter might kill the process for `sched_setaffinity` or `sched_setscheduler`. So under a filter
+    ///   they inherit everything, unless the connecting thread's scheduling has changed since the start, or it has
+    ///   `SCHED_FIFO` and one CPU. `inherit_scheduling` rules these calls out.
     #[must_use]
     pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Self {
         self.scheduling.cpus = Some(cpus.into_iter().collect());

@@ -24,6 +24,7 @@ pub struct Acquisition {
     /// The part of that time since the request first had to wait for another holder or waiter.
     pub queued: Duration,
     /// How often it was sent. More than once means that a node was slow, failed or did not lead.
+    /// A waiter also sends it again to show that it is alive, when a switch-over names it as the successor.
     pub sends: u32,
     /// The node that answered last; `None` for a lock that another client has handed over.
     pub node: Option<NodeId>,

@@ -3,7 +3,7 @@
 //!
 //! Each client reports the leases of its sessions (`Reporter`). The guard collects them (`Ledger`),
 //! and abandons them when all those processes have ended. A report that is lost or not understood
-//! leaves its lease to expire. `docs/contributing/LEASES.md` has the argument for G1.
+//! leaves its lease to expire. `docs/contributing/PROOFS.md#a-guard-ends-a-lease-early` has the argument for G1.
 
 mod ledger;
 mod message;

@@ -1,5 +1,5 @@
 //! Clocks for leases, which stay safe while a time service corrects the system's clock.
-//! docs/contributing/LEASES.md ("Clocks under correction") has the argument.
+//! docs/contributing/PROOFS.md#clocks-under-correction has the argument.
 //!
 //! `Reading` measures the corrections. Clients add them up in a `FastClock`, which all threads
 //! share, and nodes in one `Bounds` per thread. Each takes the function that reads the system's

@@ -3,6 +3,8 @@
 //!
 //! The timeout must exceed the time for which the other end delays an acknowledgement, or the last
 //! message before each pause is sent twice. Linux delays by 40 ms unless it is told otherwise.
+//!
+//! If only some nodes can shorten the timeout, they harmlessly retransmit some small packets.
 
 use std::os::fd::{AsFd, RawFd};
 

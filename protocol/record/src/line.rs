@@ -1,4 +1,4 @@
-//! The fields of a line that the reader needs. `docs/reference/access.md` lists all.
+//! The fields of a line that the reader needs. `docs/operate/access.md#events-of-audited-keys` lists all.
 
 use chrono::DateTime;
 use leasehold_protocol::shard::shard_of;

@@ -2,7 +2,7 @@
 //!
 //! Both types point to their contents by an offset from their own address. Safe code can neither
 //! construct, copy nor move them: it gets a reference only into an archive that rkyv has validated, which
-//! includes their `verify`. `docs/reference/protocol.md` has the layouts.
+//! includes their `verify`. `src/wire.md` has the layouts.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

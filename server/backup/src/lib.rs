@@ -2,7 +2,7 @@
 //!
 //! A backup is written completely under a temporary name, read back and checked, and only then
 //! given its final name. So the final name never refers to a partial backup, and no existing backup
-//! is overwritten. The format is that of `docs/contributing/BACKUP_FORMAT.md`.
+//! is overwritten. The format is that of `docs/contributing/FORMATS.md#a-backup`.
 //!
 //! Each shard is frozen at a moment of its own, while commands continue. If a shard's leader changes meanwhile,
 //! the whole backup starts again.

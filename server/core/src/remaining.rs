@@ -2,7 +2,7 @@
 //!
 //! The state knows no deadlines, and `apply` makes no decision based on these records. A leader
 //! reads them once, when it takes over. Before it acknowledges a renewal, it removes the lease's
-//! record. docs/contributing/LEASES.md explains why that is safe.
+//! record. docs/contributing/PROOFS.md#leader-change explains why that is safe.
 //!
 //! Invariants: only live leases have a record, and no record exceeds the lease's TTL.
 

@@ -1,5 +1,5 @@
 //! A client's lease in one shard, or the lease of one hold, renewed on its own connection
-//! (`docs/contributing/LEASES.md`).
+//! (`docs/contributing/PROOFS.md#leases`).
 //!
 //! The client counts each TTL from before it sent the acknowledged renewal, on its own clock and
 //! less its margin. While the hold-set version in a reply differs from the known one, it extends

@@ -5,6 +5,7 @@
 //! before anything is proposed or forwarded. Without a permissions file nobody is asked.
 //! Once the cluster has a policy, its permissions replace those of the file. What the file revokes
 //! stays revoked, because the policy may be older than the file, as after a restore.
+//! Without a policy, a wait that has lost its right ends once its shard's leader has reloaded the file.
 //!
 //! Rights are never checked in `apply`: nodes read the file at different moments, and replicas that
 //! decide differently are no replicas. Invariants: what no rule allows is refused, and giving back

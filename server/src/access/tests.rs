@@ -1,5 +1,5 @@
 //! The file, the credentials and the check of requests. Names of vulnerabilities of other systems
-//! stand where a test shows that Leasehold does not have them; `docs/contributing/BUG_REPORTS.md` lists them all.
+//! stand where a test shows that Leasehold does not have them.
 
 use leasehold_core::State;
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
@@ -193,8 +193,8 @@ fn open_to_all() -> Vec<Request> {
 
 #[test]
 fn an_identity_without_rights_may_only_give_back_and_look_at_the_nodes() {
-    // CVE-2026-33413, CVE-2020-7955: some kinds of requests had no check. CVE-2023-1299: an
-    // identity without rules was taken for an administrator.
+    // CVE-2026-33413 (etcd), CVE-2020-7955 (Consul): some kinds of requests had no check.
+    // CVE-2023-1299 (Nomad): an identity without rules was taken for an administrator.
     let nobody = principal("nobody", &file("[nobody]"));
     for request in demanding("k") {
         assert!(!may(&nobody, &request), "{request:?}");
@@ -246,7 +246,7 @@ fn a_refusal_quotes_no_more_than_a_key_can_have() {
 
 #[test]
 fn every_key_of_an_acquire_is_checked() {
-    // CVE-2026-33343: operations inside of a transaction were not checked.
+    // CVE-2026-33343 (etcd): operations inside of a transaction were not checked.
     let billing = principal("billing", &file("[billing]\nlock = [\"billing/*\"]"));
     let own: Vec<String> = (0..63).map(|n| format!("billing/{n}")).collect();
     let mut keys: Vec<&str> = own.iter().map(String::as_str).collect();
@@ -259,7 +259,7 @@ fn every_key_of_an_acquire_is_checked() {
 
 #[test]
 fn patterns_end_where_they_say() {
-    // CVE-2026-73499, CVE-2019-12291, CVE-2025-4922: a prefix reached beyond the rule.
+    // CVE-2026-73499 (etcd), CVE-2019-12291 (Consul), CVE-2025-4922 (Nomad): a prefix reached beyond the rule.
     let bill = principal("bill", &file("[bill]\nlock = [\"bill\", \"jobs/a/*\"]"));
     assert!(may(&bill, &of(acquire("bill"))) && may(&bill, &of(acquire("jobs/a/1"))));
     for key in ["billing", "bil", "", "jobs/a", "jobs/ab/1", "jobs/"] {
@@ -524,7 +524,7 @@ fn the_cluster_remembers_who_it_was() {
     };
     let open = |label: String| Command::Open { ttl_ms: 1, secret: SECRET, label: label.into() };
     assert_eq!(signed(force_release("k")), b"ops/me");
-    // CVE-2024-51504: what a client says of itself was believed.
+    // CVE-2024-51504 (ZooKeeper): what a client says of itself was believed.
     assert_eq!(signed(open("billing/host:1".into())), b"ops/billing/host:1");
     let cut = signed(open("é".repeat(LABEL_LEN_MAX / 2)));
     let cut = String::from_utf8(cut).expect("it is cut between letters");
@@ -544,7 +544,8 @@ fn a_credential_is_one_token_or_one_name() {
     assert_eq!(name(&["leasehold:billing"]), Ok(Credential::Name("billing".into())));
     let spiffe = "spiffe://example.org/billing";
     assert_eq!(name(&[spiffe]), Ok(Credential::Name(spiffe.into())));
-    // CVE-2022-40716: several URI names. CVE-2023-44981: a name that is missing or empty.
+    // CVE-2022-40716 (Consul): several URI names. CVE-2023-44981 (ZooKeeper): a name that is missing or empty.
+    // etcd#15676: a malformed token.
     for names in [&["leasehold:a", "leasehold:b"][..], &[], &["https://example.org"]] {
         assert!(name(names).is_err(), "{names:?}");
     }
@@ -563,7 +564,7 @@ fn a_credential_is_one_token_or_one_name() {
 
 #[test]
 fn a_token_is_found_by_its_hash_and_never_shown() {
-    // CVE-2019-8336: the placeholder of a redacted token was a valid token.
+    // CVE-2019-8336 (Consul): the placeholder of a redacted token was a valid token.
     let hash = token_hash();
     let permissions = file(&format!("[ci]\nlock = [\"ci/*\"]\ntoken-sha256 = \"{hash}\""));
     let credential = |token: &str| Credential::of(&local(), token.as_bytes()).expect("long enough");
@@ -584,7 +585,7 @@ fn everything_wrong_in_a_file_is_named_with_its_line() {
         "line 1: lock stands outside of an identity",
         "line 3: [ci] has no key \"lok\"; there are read, lock, force, admin, token-sha256, connections, watches, sessions, locks, rate, certificates-since",
         "line 10: [ci] rate is a whole number of 1..=1000000",
-        // CVE-2023-3072: a rule without a name applied elsewhere.
+        // CVE-2023-3072 (Nomad): a rule without a name applied elsewhere. etcd#15619: a rule without a pattern.
         "line 4: [ci] lock is a list of patterns",
         "line 5: [ci] read \"a*b\": `*` is allowed at the end only",
         "line 5: [ci] read \"\": the pattern is empty",

@@ -74,7 +74,7 @@ impl Config {
         if self.process.previous_secret_file.is_some() {
             warnings.push(
                 "previous-secret-file: the old secret is still accepted; once every node has the \
-                 new one, finish the replacement (docs/operate/rotate.md)"
+                 new one, finish the replacement (docs/operate/certificates.md#replace-the-cluster-secret)"
                     .to_owned(),
             );
         }

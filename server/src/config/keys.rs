@@ -196,7 +196,7 @@ pub const KEYS: &[Key] = &[
         summary: "Peer addresses of all nodes, including this node",
         details: "A new cluster consists of these nodes. Afterwards, the list only tells a node \
             where to find the others: addresses may change, and you [change the \
-            members](../operate/members.md) with `leasehold member`. Host names are resolved again \
+            members](../operate/upgrade.md#change-the-members) with `leasehold member`. Host names are resolved again \
             for every connection.",
         put: put!(cluster.peers = parse_peers),
     },
@@ -323,7 +323,7 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "true or false",
         summary: "Let a shard leader hand over by itself to a faster or preferred node",
-        details: "With `false`, a [sick leader](../operate/sick-nodes.md) keeps leading until you \
+        details: "With `false`, a [sick leader](../operate/tune.md#when-a-leader-moves) keeps leading until you \
             run `leasehold transfer-leader`, and `leader-priority` has no effect. Nodes still \
             report problems, and still replace a leader that fails.",
         put: put!(cluster.auto_transfer = switch),
@@ -492,7 +492,8 @@ pub const KEYS: &[Key] = &[
         range: "up to 64 characters of a-z, A-Z, 0-9, '-', '_', '.'",
         summary: "Availability zone, rack or site of this node",
         details: "`leasehold status` and `leaseholdd doctor` warn if losing one \
-            [zone](../operate/zones.md) would lose the quorum. An empty name means no zone.",
+            [zone](../operate/storage.md#spread-a-cluster-over-zones) would lose the quorum. \
+            An empty name means no zone.",
         put: put!(
             process.zone = |text| if text.is_empty() { Ok(String::new()) } else { name(text) }
         ),
@@ -507,7 +508,8 @@ pub const KEYS: &[Key] = &[
         range: "0..=1000",
         summary: "Preference for this node as a shard leader; the highest value wins",
         details: "Leadership moves to the healthy node with the highest priority. Give the nodes \
-            [beside your clients](../operate/zones.md) a higher value than the others.",
+            [beside your clients](../operate/storage.md#put-the-leader-beside-the-clients) \
+            a higher value than the others.",
         put: put!(process.leader_priority = leader_priority),
     },
     Key {
@@ -613,7 +615,7 @@ pub const KEYS: &[Key] = &[
         range: "as for secret-file",
         summary: "File with a cluster secret that is being replaced",
         details: "The node still accepts this secret from peers and operators, so that you can \
-            [replace the secret](../operate/rotate.md) one node at a time.",
+            [replace the secret](../operate/certificates.md#replace-the-cluster-secret) one node at a time.",
         put: put!(process.previous_secret_file = |text| path(text).map(Some)),
     },
     Key {

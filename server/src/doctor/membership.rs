@@ -7,7 +7,7 @@ use crate::raft::peers::Verdict;
 
 const MEMBERSHIP: Check = Check("membership");
 
-const PAGE: &str = "docs/operate/members.md";
+const PAGE: &str = "docs/operate/upgrade.md#change-the-members";
 
 /// `verdict` is that of the peers, if any has answered. Finds nothing before a cluster is founded.
 pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) -> Option<Finding> {

@@ -2,6 +2,9 @@
 //!
 //! A rolling restart changes settings one node at a time, so a difference is only a warning, unless it
 //! lets a client in at one node that another node refuses.
+//!
+//! Of two files, the newer has the later modification time, and a flag dates from the node's start. Revocation
+//! lists and policies are compared by number. A problem names the nodes on the smaller side.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,6 +9,9 @@
 //! gets a time from the shortest round trips that there have been.
 //!
 //! The times do not depend on who leads, so a new leader knows them at once.
+//!
+//! If all nodes restart under full load, the first measurements are distorted. Light clients then wait longer,
+//! until the load eases or the measurements settle.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

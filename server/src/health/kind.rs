@@ -28,7 +28,8 @@ kinds! {
     SlowNetwork = "slow_network", CHECK_NETWORK;
     LossyLink = "lossy_link", CHECK_NETWORK;
     LossyNetwork = "lossy_network", CHECK_NETWORK;
-    ZoneRisk = "zone_risk", "keep a majority of working nodes outside each zone: docs/operate/zones.md";
+    ZoneRisk = "zone_risk", "keep a majority of working nodes outside each zone: \
+        docs/operate/storage.md#spread-a-cluster-over-zones";
     WipedNode = "wiped_node", EXAMINE_NODE;
     RevokedNode = "revoked_node", EXAMINE_NODE;
     RefusedNode = "refused_node", EXAMINE_NODE;
@@ -60,7 +61,8 @@ pub fn remedy(problem: &Problem) -> &'static str {
         return "give all nodes the same files, and reload or restart them";
     }
     let known = KINDS.iter().find(|(name, _)| *name == problem.kind);
-    known.map_or("see docs/operate/sick-nodes.md of that node's release", |(_, remedy)| remedy)
+    let unknown = "see docs/operate/troubleshoot.md#problems of that node's release";
+    known.map_or(unknown, |(_, remedy)| remedy)
 }
 
 #[cfg(test)]
@@ -73,6 +75,6 @@ mod tests {
         assert_eq!(risk.kind, "recovery_risk");
         assert!(remedy(&risk).contains("correct the setting"));
         let of_later_release = Problem { kind: "new".to_owned(), ..risk };
-        assert!(remedy(&of_later_release).contains("sick-nodes.md"));
+        assert!(remedy(&of_later_release).contains("troubleshoot.md"));
     }
 }

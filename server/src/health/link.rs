@@ -2,6 +2,7 @@
 //!
 //! A healthy link gets one probe in each round. After a late answer or a lost packet it gets many,
 //! so that an unlucky probe can be told from a sick link. Now and then, a new connection is tried too.
+//! It carries 9,000 bytes, so that it also reveals a wrong MTU.
 //!
 //! Frequent probes at all times would double an idle node's cost. A missed heartbeat tick is suspect too,
 //! because periodic pauses can fall between samples.

@@ -98,6 +98,7 @@ pub struct Heritage {
     /// The longest TTL that any member has allowed. A session keeps its TTL when the limit is lowered.
     pub ttl_ms: u32,
     /// The cluster's own quarantine, encoded, until that is over.
+    /// If the cluster is lost while any node still has this, the next cluster waits at least as long.
     pub quarantine_ms: u32,
     /// The node's copy of the access policy.
     pub policy: Edition,

@@ -32,17 +32,19 @@ pub enum Reason {
     #[error(
         "waits for admission: the cluster runs without this data directory, which was wiped or replaced, \
          and must not vote. Check the mount, or replace the node with `leaseholdd node add --replace {0}`: \
-         docs/operate/members.md"
+         docs/operate/upgrade.md#replace-a-node"
     )]
     Outside(NodeId),
     /// The node is not among the last known members.
     #[error(
-        "this node was removed from its cluster; stop it, or add it under a new id: docs/operate/members.md"
+        "this node was removed from its cluster; stop it, or add it under a new id: \
+         docs/operate/upgrade.md#add-a-node"
     )]
     Removed,
     /// The node has the data of a cluster that was replaced.
     #[error(
-        "node {0} has the data of a cluster that was replaced; stop it, empty its data-dir, and start it; without `rejoin`, also replace it: docs/operate/members.md"
+        "node {0} has the data of a cluster that was replaced; stop it, empty its data-dir, and start it; \
+         without `rejoin`, also replace it: docs/operate/upgrade.md#replace-a-node"
     )]
     Superseded(NodeId),
     /// A peer belongs to a later cluster that has inherited from this node's, but may be a mistake.

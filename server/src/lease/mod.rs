@@ -1,4 +1,4 @@
-//! Lease deadlines of the shards that this node leads (G3, docs/contributing/LEASES.md).
+//! Lease deadlines of the shards that this node leads (G3, docs/contributing/PROOFS.md#leases).
 //!
 //! Decides when a lease may end, but never ends one itself: the shard proposes the end, and `apply`
 //! decides. Deadlines exist only in the leader's memory. A new leader starts from the remaining

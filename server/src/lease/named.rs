@@ -1,6 +1,6 @@
 //! The deadlines that users have named: the ends of shortened leases and of lock-delays. Every node
 //! keeps them by its own clock, so that a change of leader does not prolong them
-//! (docs/contributing/LEASES.md).
+//! (docs/contributing/PROOFS.md#named-times).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,5 +1,5 @@
 //! A shard's deadlines while this node leads it. `leasehold_core::lease` has the arithmetic;
-//! docs/contributing/LEASES.md explains why the records of remaining time are safe.
+//! docs/contributing/PROOFS.md#leader-change explains why the records of remaining time are safe.
 //!
 //! Invariants:
 //! - A lease that was not renewed in this term ends no earlier than the start of the term plus its

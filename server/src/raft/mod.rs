@@ -2,9 +2,9 @@
 //!
 //! Most of this module is glue. Four things are not left to openraft:
 //!
-//! - **Read-index rounds** (`rounds`, docs/contributing/LEASES.md). A renewal or a read must know
-//!   that no other leader was elected before it arrived. Our transport stamps each frame with a
-//!   counter when it is handed to the kernel, and only the accepting answer to that very frame
+//! - **Read-index rounds** (`rounds`, docs/contributing/PROOFS.md#renewal-a-read-index-round). A renewal or
+//!   a read must know that no other leader was elected before it arrived. Our transport stamps each frame
+//!   with a counter when it is handed to the kernel, and only the accepting answer to that very frame
 //!   credits the follower. Unlike openraft's read index, this needs no clock.
 //! - **Identity** (`peers`, `serving`). Nodes prove to each other that they know the cluster
 //!   secret. A data directory that the membership does not know takes no part, so a wiped voter

@@ -1,6 +1,6 @@
 //! Read-index rounds: how a leader proves that it still led after a given moment
-//! (docs/contributing/LEASES.md). Also decides whether the known leader, possibly this node, still
-//! has a majority.
+//! (docs/contributing/PROOFS.md#renewal-a-read-index-round). Also decides whether the known leader,
+//! possibly this node, still has a majority.
 //!
 //! A renewal or a read takes the next number of its group's counter. A frame to a follower gets the
 //! number that is current when it is **handed to the kernel**, and only the accepting reply to that

@@ -1,4 +1,4 @@
-//! Ends leases whose processes are known to have ended (G3, docs/contributing/LEASES.md).
+//! Ends leases whose processes are known to have ended (G3, docs/contributing/PROOFS.md#a-guard-ends-a-lease-early).
 //!
 //! The log gets an ordinary `Expire`, which every release applies. The cause is only for people, and
 //! stays in the memory of the nodes (`announce`).

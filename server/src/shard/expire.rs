@@ -1,5 +1,5 @@
 //! Keeps a leader's wake-ups for what expires: leases, waits beyond their limit, forced holds and
-//! lock-delays (G3, docs/contributing/LEASES.md). What is due goes to `cleanup`.
+//! lock-delays (G3, docs/contributing/PROOFS.md#expiry-a-command-of-the-log). What is due goes to `cleanup`.
 //!
 //! Clients cannot renew while the leader's event loop is 250 ms or more late (62 ms with fast failover). Nor
 //! can they while its read-index round takes that long, as with slow disks or without a majority. The leader

@@ -1,4 +1,4 @@
-//! Carries the deadlines that users have named from leader to leader (docs/contributing/LEASES.md).
+//! Carries the deadlines that users have named from leader to leader (docs/contributing/PROOFS.md#named-times).
 //!
 //! While a shard may have any, each follower keeps a question open at the leader, which answers it
 //! with the next remaining times. Nothing of this enters the log. Without it, a new leader continues

@@ -1,5 +1,5 @@
 //! Records the remaining TTLs of silent leases. The next leader continues from there instead of
-//! giving each lease a whole new TTL (docs/contributing/LEASES.md).
+//! giving each lease a whole new TTL (docs/contributing/PROOFS.md#leader-change).
 //!
 //! Invariants:
 //! - A lease is marked in the lease table before its record is proposed, in the same step that

@@ -1,4 +1,4 @@
-//! Renewals: no log write, but a read-index round (G1, G3, docs/contributing/LEASES.md).
+//! Renewals: no log write, but a read-index round (G1, G3, docs/contributing/PROOFS.md#renewal-a-read-index-round).
 //!
 //! Why a renewal is safe: a majority of the voters accepted a message from this leader that was
 //! sent after the renewal was read from its socket. When they accepted it, none of them had voted

@@ -1,5 +1,5 @@
 //! Judges silent leases: expires those whose time is over, and records the remaining TTL of others (G3,
-//! docs/contributing/LEASES.md).
+//! docs/contributing/PROOFS.md#leases).
 //!
 //! An expiry is a command of the log that is valid under this leadership only. It is proposed after
 //! a read-index round that began after deadline + pad. From then on the lease is not renewed until

@@ -1,5 +1,8 @@
 //! Remembers the CAs that a running node has stopped trusting, so that an older `tls-ca` cannot bring
 //! their certificates back.
+//!
+//! A `tls-ca` without the CA of the certificate in use may be another cluster's, so it is loaded only on a reload.
+//! Replacing the CA never needs that.
 
 use std::collections::BTreeSet;
 

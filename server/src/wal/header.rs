@@ -2,7 +2,7 @@
 //!
 //! The header has the page to itself, so no later store touches it, and it is synced before the
 //! first record is stored. So a header that names a cut proves that everything before the cut was
-//! durable. The layout is in `docs/contributing/WAL.md`.
+//! durable. The layout is in `docs/contributing/FORMATS.md#header`.
 
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
 

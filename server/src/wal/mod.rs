@@ -14,8 +14,8 @@
 //!
 //! The modules: `record`, `header` and `checkpoint` define the format; `scan`, `replay` and `survey` read it;
 //! `ledger` tracks what is durable and which segments are needed for that; `staging`, `writer`, `flush` and
-//! `overlap` write; `spares` creates and deletes segments; `recover` opens a log. docs/contributing/FORMATS.md
-//! has the bytes.
+//! `overlap` write; `spares` creates and deletes segments; `recover` opens a log.
+//! docs/contributing/FORMATS.md#the-write-ahead-log has the bytes.
 //!
 //! # Failure
 //!

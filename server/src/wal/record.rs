@@ -2,7 +2,7 @@
 //!
 //! No I/O and no clock. Decoding never panics and checks every length before using it. Bytes that
 //! are not a valid record are reported as none; `scan` decides what that means. The layout is in
-//! `docs/contributing/WAL.md` and protected by a golden file.
+//! `docs/contributing/FORMATS.md#records` and protected by a golden file.
 
 use std::ops::Range;
 use std::rc::Rc;

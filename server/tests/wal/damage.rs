@@ -42,7 +42,7 @@ enum Place {
     Payload(u64, u64),
 }
 
-/// A segment, parsed according to `docs/contributing/WAL.md`.
+/// A segment, parsed according to `docs/contributing/FORMATS.md#the-write-ahead-log`.
 struct Parts {
     name: String,
     places: Vec<Place>,

@@ -1,5 +1,5 @@
 //! Nodes that hear each other and still get nowhere: entries do not arrive, or a disk was rolled back.
-//! Each state is compared with its row in `docs/operate/sick-nodes.md#cluster-states`.
+//! Each state is compared with its row in `docs/operate/troubleshoot.md#cluster-states`.
 
 use std::process::Command;
 use std::time::Duration;

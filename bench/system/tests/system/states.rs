@@ -1,5 +1,5 @@
 //! In each state of a cluster, the command line, `/readyz`, the metrics, clients and the log report
-//! what the table in `docs/operate/sick-nodes.md#cluster-states` says. Its last row, a full disk, is tested in
+//! what the table in `docs/operate/troubleshoot.md#cluster-states` says. Its last row, a full disk, is tested in
 //! `recipes_machine`.
 
 use std::process::Command;

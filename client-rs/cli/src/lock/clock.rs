@@ -2,7 +2,7 @@
 //!
 //! A time service may slow down the system's clock by a tenth, and the uncorrected clock may be
 //! wrong too. So a point is a time of both, and is reached as soon as one of them says so
-//! (docs/contributing/LEASES.md, "Clocks under correction").
+//! (docs/contributing/PROOFS.md#clocks-under-correction).
 
 use std::time::Duration;
 

@@ -21,8 +21,11 @@
 //! - The **witness** tells whether a signal has reached the command already (`witness`).
 //!
 //! So no single process that hangs or dies can keep the command running after the end of validity.
-//! docs/reference/supervision.md lists what is out of reach. The commands of a group are supervised
-//! in the same way (`partition`).
+//! docs/use/shell.md#what-supervision-cannot-stop lists what is out of reach. The commands of a group are
+//! supervised in the same way (`partition`).
+//!
+//! A background process that a script starts before `exec leasehold lock` is left alone, but children that it
+//! orphans later are killed if the keeper dies.
 //!
 //! Only one process group can read a terminal. If the command had its own there, a pager behind it would get no
 //! keys, and Ctrl-C would never reach a calling script. The price is that `kill 0` in the command also reaches

@@ -11,6 +11,10 @@
 //!
 //! Daemons are spared only on request, if the command exits by itself and nobody has asked it to stop.
 //! Except for signals that are passed on, no process gets TERM twice.
+//!
+//! A planned stop gets the whole grace period, even beyond the TTL. KILL precedes the end of validity by a fifth of
+//! the grace period, between 20 and 200 ms. What a command leaves behind gets TERM a tenth of a second after its
+//! end. Without `/proc`, children are found up to a second after their parents end, and may get no TERM.
 
 use std::ffi::CStr;
 use std::time::Duration;

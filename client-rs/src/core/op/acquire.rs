@@ -2,7 +2,7 @@
 //!
 //! A grant is reported at once if its version follows directly on the known one and the session's
 //! lease is still valid: then the hold cannot have ended, however long ago it was granted
-//! (docs/contributing/LEASES.md, "A grant after a wait"). Any other grant is reported when a
+//! (docs/contributing/PROOFS.md#a-grant-after-a-wait). Any other grant is reported when a
 //! renewal has shown that it is current.
 //!
 //! A forced hold ends for its client before it ends in the cluster. Until then it is a *leftover*, and the cluster

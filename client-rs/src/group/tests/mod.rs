@@ -1,5 +1,15 @@
 //! A seeded simulation of groups: real `Member`s and the real state machine, on virtual time.
-//! See `docs/contributing/SIMULATOR.md`.
+//! It models sessions, watches and work. `docs/contributing/TESTING.md#partition-groups` says how to run it.
+//!
+//! Amid joins, leaves, crashes, outages, lost events, forced releases and changes of the partition count, these
+//! rules must hold:
+//!
+//! - No item (`hash % count`) has two owners, also across counts. Lost work counts as an owner until its
+//!   lock-delay is over.
+//! - Work starts only under a lease that pins the count.
+//! - No worker ends unasked, except with `limit_mismatch`.
+//! - When the faults stop, every partition gets an owner, shares differ by at most one, and nothing moves any more.
+//! - A single join, leave or crash moves no more partitions than it must.
 
 mod cluster;
 mod process;

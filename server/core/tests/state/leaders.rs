@@ -1,4 +1,4 @@
-//! An exhaustive search that checks the argument of docs/contributing/LEASES.md: one lease, up to
+//! An exhaustive search that checks the argument of docs/contributing/PROOFS.md#leader-change: one lease, up to
 //! three leaders, and every possible order of renewals, records of remaining time, their removals,
 //! commits, elections and stalls.
 //!

@@ -11,6 +11,9 @@
 //!
 //! A policy that a directory has applied ends with a comment that says so. `leasehold policy apply` then only
 //! adds to it. The directory is what survives a loss, and would undo a withdrawal that it has not seen.
+//!
+//! A directory that records no cluster is protected after a restore only if its edition is higher than the
+//! cluster's, or if the cluster's lacks one of its `tenant revoke` changes.
 
 use std::path::{Path, PathBuf};
 

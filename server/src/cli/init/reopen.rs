@@ -1,5 +1,9 @@
 //! `leaseholdd reopen`: the way back in after a loss of all data, or after a restore.
 //!
+//! The cluster and the directory get the revocations of both, and the newer permissions. If neither is based on the
+//! other, the operator must choose. If neither knows of a policy, each node keeps its own files, and all nodes must
+//! answer and refuse what the directory revokes.
+//!
 //! Invariant: the cluster is opened only after its nodes refuse all that the directory has revoked.
 
 use std::time::Duration;

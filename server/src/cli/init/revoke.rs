@@ -73,7 +73,7 @@ fn advice(dir: &Directory, certificate: &Certificate) -> String {
     if certificate.is_of_gateway() {
         return format!(
             "this is a gateway's certificate, and its callers do not read the list: they \
-             accept it until {}, unless you replace the CA (docs/operate/rotate.md)\n",
+             accept it until {}, unless you replace the CA (docs/operate/certificates.md#replace-the-ca)\n",
             certificate.end().to_datetime().date()
         );
     }

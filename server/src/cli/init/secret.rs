@@ -15,7 +15,8 @@ use crate::cli::cert::{self, SECRET};
 
 const PREVIOUS: &str = "previous-secret";
 const PREVIOUS_KEY: &str = "previous-secret-file";
-const BY_HAND: &str = "replace the secret by hand, as docs/operate/rotate.md describes";
+const BY_HAND: &str =
+    "replace the secret by hand: docs/operate/certificates.md#create-the-files-by-hand";
 
 /// Replace the cluster secret in the files written by `init`
 #[derive(Debug, Parser)]

@@ -32,11 +32,11 @@ impl From<Unconfirmed> for ConfirmError {
 }
 
 impl<E: Env> Group<E> {
-    /// Waits for a read-index round that started after this call (docs/contributing/LEASES.md). It
-    /// proves that at some moment after the call no other leader had been elected, and that
-    /// everything any node reported to a client before the call is applied here. One round serves
-    /// all callers. The caller sets its own time limit, and must act on the answer before its next
-    /// `await`.
+    /// Waits for a read-index round that started after this call
+    /// (docs/contributing/PROOFS.md#renewal-a-read-index-round). It proves that at some moment after the
+    /// call no other leader had been elected, and that everything any node reported to a client before the
+    /// call is applied here. One round serves all callers. The caller sets its own time limit, and must act
+    /// on the answer before its next `await`.
     pub async fn confirm(&self, leadership: Leadership) -> Result<(), ConfirmError> {
         self.confirm_with(leadership, true).await
     }

@@ -1,4 +1,4 @@
-//! Which answer confirms which number: the rules of docs/contributing/LEASES.md, one by one.
+//! Which answer confirms which number: the rules of docs/contributing/PROOFS.md#renewal-a-read-index-round, one by one.
 
 use std::cell::Cell;
 

@@ -1,5 +1,6 @@
-//! Read-index rounds on simulated nodes (docs/contributing/LEASES.md): they succeed while there is
-//! a majority, and never after another leader was elected, whatever answers arrive late.
+//! Read-index rounds on simulated nodes (docs/contributing/PROOFS.md#renewal-a-read-index-round): they
+//! succeed while there is a majority, and never after another leader was elected, whatever answers arrive
+//! late.
 
 use std::cell::RefCell;
 use std::rc::Rc;

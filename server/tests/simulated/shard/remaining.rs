@@ -1,5 +1,5 @@
 //! The next leader continues with the remaining TTL of a silent lease, and a late renewal removes
-//! that record before it is acknowledged (G3, docs/contributing/LEASES.md).
+//! that record before it is acknowledged (G3, docs/contributing/PROOFS.md#leader-change).
 
 use super::*;
 

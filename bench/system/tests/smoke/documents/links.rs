@@ -57,7 +57,7 @@ fn citations_lead_to_pages_and_headings() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// The last release and its service files send users to these places, so none may vanish.
+/// The list holds the places to which programs and service files send users. It changes together with their pages.
 #[test]
 fn paths_that_releases_print_lead_to_pages_and_headings() {
     let from = documents::root().join("README.md");

@@ -19,7 +19,7 @@ pub(crate) struct Bounds {
 /// The rule that leaders follow: the correct one, or one with a mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// The correct rule, as in docs/contributing/LEASES.md.
+    /// The correct rule, as in docs/contributing/PROOFS.md#the-rule.
     Whole,
     /// A renewal is answered if the applied state has no record, even if one is pending.
     LooksAtTheStateAlone,

@@ -126,7 +126,9 @@ public abstract sealed class Hold permits Lock, Partition {
      * Gives the hold up after failed work, which may still have requests in flight. The key
      * stays taken for its {@linkplain LockRequest#lockDelay lock-delay}, and reads can list the
      * hold for that long. If another thread has checked the hold and may still run, that time begins
-     * only when the thread has stopped, or after the TTL. Does not block.
+     * only when the thread has stopped, or after the TTL. A thread has stopped once its next check has
+     * failed, or once it has ended or is idle in a pool of the JDK. Reading the token counts as a check.
+     * Does not block.
      */
     public void abandon() {
         giveUp(false);
