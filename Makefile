@@ -1,4 +1,4 @@
-# Run `make` to list the usual targets, and `make help-all` to list all.
+# Run `make` to list the usual targets, and `make help-all` to list the others.
 
 CARGO ?= cargo
 T ?= 15m
@@ -32,12 +32,10 @@ USUAL_TARGETS = demo test dev install build verify fix docs sim bench dist clean
 
 help:
 	@for target in $(USUAL_TARGETS); do sed -n "s/^\($$target\):.*## /  \1\t/p" Makefile; done | expand -t 11
-	@printf '\n`make help-all` also lists the slower tests, the searches for faults, and the other measurements.\n'
+	@printf '\n`make help-all` lists the slower tests, the searches for faults, and the other measurements.\n'
 
 help-all:
-	@sed -n -e 's/^### \(.*\)/\n\1/p' -e 's/^\([a-z0-9-]*\):.*## /  \1\t/p' Makefile | tail -n +2 | expand -t 19
-
-### Start here
+	@sed -n $(USUAL_TARGETS:%=-e '/^%:/d') -e 's/^### //p' -e 's/^\([a-z0-9-]*\):.*## /  \1\t/p' Makefile | expand -t 17
 
 # With an example among its targets, cargo gives the dependencies the features that the tests need. So
 # `make test` compiles none of them again.
@@ -139,8 +137,12 @@ clean: ## Removes what was built.
 test-all: ## Runs `test` and the next eight targets. Tests that lack root or a program are skipped.
 	$(MAKE) -k test test-epoll test-compute test-system test-slow test-external test-alone test-extended upgrade
 
-test-epoll: build ## Repeats the quick tests of real nodes without io_uring, as in a container.
-	target/debug/without-io-uring $(TEST) --test smoke --test process --test wal $(ONLY)
+# Those of real clusters that depend on how a node reads, writes and wakes.
+EPOLL_SMOKE = io:: cores:: restart:: snapshot:: names:: latency:: key_exchange:: retransmission:: notify::
+
+test-epoll: build ## Repeats the tests of a node's I/O without io_uring, as in a container; EPOLL_SMOKE= adds more.
+	target/debug/without-io-uring $(TEST) --test process --test wal $(ONLY)
+	target/debug/without-io-uring $(TEST) --test smoke -- $(or $(ONLY),$(EPOLL_SMOKE))
 
 # Each commit tries other seeds, and always the same ones.
 SEED_OF_COMMIT = $$((0x0$(shell git rev-parse --short=7 HEAD 2>/dev/null)))
@@ -178,7 +180,7 @@ upgrade: build previous-release ## Upgrades a cluster from RELEASE=d7bb92dc and 
 previous-release:
 	bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
-test-kernel: optimised ## Runs a cluster and clients on Debian's oldest kernel, with isolated CPUs; needs QEMU and BusyBox.
+test-kernel: optimised ## Runs a cluster on Debian's oldest kernel, with isolated CPUs; needs QEMU and BusyBox.
 	client-c/tests/kernel/run.sh
 
 # With the workspace's versions of the crates that both have.
@@ -203,7 +205,7 @@ programs: ## Runs N=40 random programs over the client's core from seed FROM=0 o
 mutants: build ## Applies faulty patches, one at a time, or ONLY=a,b; a test must notice each.
 	target/debug/mutants $(if $(ONLY),--only $(ONLY))
 
-mutate: ## Lets cargo-mutants break validity, grants and expiry, or ONLY=client, state or deadlines; takes an hour.
+mutate: ## Lets cargo-mutants break the core rules, or ONLY=client, state or deadlines; takes an hour.
 	bench/tools/mutate.sh $(ONLY)
 
 hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the tests do, from SEED=1.
@@ -238,13 +240,13 @@ AGAINST = $(RELEASE)
 # $(call version-dir,COMMIT): where the scorecard's programs of a commit are.
 version-dir = target/releases/$(shell git rev-parse --quiet --verify --short=8 '$(1)^{commit}')/scorecard
 
-scorecard: ## Prints what is worse in this tree, or in OF=COMMIT, than in AGAINST=d7bb92dc; ONLY=FILTER or ARGS=--all; needs root.
+scorecard: ## Prints what is worse here, or in OF=COMMIT, than in AGAINST=d7bb92dc; ONLY=FILTER; needs root.
 	$(MAKE) release PROGRAMS='leaseholdd bench workload'
 	$(foreach commit,$(AGAINST) $(OF),bench/workload/build.sh '$(commit)' $(call version-dir,$(commit)) &&) true
 	target/release/bench scorecard $(if $(OF),$(call version-dir,$(OF)),target/release) $(call version-dir,$(AGAINST)) \
 		--json target/scorecard.json $(if $(ONLY),--only '$(ONLY)') $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-peers: ## Builds the newest etcd, and unpacks ZooKeeper and Redis, in PEERS=target/tools/peers for `make compare`; needs Go.
+peers: ## Installs etcd, ZooKeeper and Redis in PEERS=target/tools/peers; needs Go.
 	bench/install-peers.sh $(PEERS)
 
 # The clients of other systems change the features of the server's dependencies, so `bench` is built apart.
@@ -263,7 +265,7 @@ bench-c:
 	$(call c-program,bench-holders,bench/src/load/holders.c)
 	$(call c-program,bench-gateway,-DTTL_MS=15000 -DLOCK_DELAY_MS=0 client-c/examples/gateway.c)
 
-interfaces: interface-programs ## Times every feature through every interface beside etcd, with ARGS; needs `make peers`, Python, Maven and Go.
+interfaces: interface-programs ## Times every feature through every interface beside etcd; needs `make peers`, Python, Maven and Go.
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench interfaces --json target/interfaces.json $(ARGS)
 
 interface-programs: bench-programs
@@ -281,7 +283,7 @@ command.sick = sick --json target/sick.json
 command.network = network --json target/network.json
 command.takeover = takeover silent
 
-compare: ## Measures WHAT=load, storage, sick, network or takeover beside the peers, with ARGS; needs protoc, and mostly root.
+compare: ## Measures WHAT=load, storage, sick, network or takeover beside the peers; needs protoc and root.
 	$(if $(command.$(WHAT)),,$(error WHAT is '$(WHAT)'; it must be load, storage, sick, network or takeover))
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench $(command.$(WHAT)) $(ARGS)
@@ -295,7 +297,7 @@ optimised-bench:
 costs: optimised-bench ## Counts system calls, allocations and bytes per operation, and fails on a coarse fault.
 	target/optimised/bench costs
 
-instructions: release bench-c ## Counts instructions per operation into target/callgrind, and fails above the record; needs Valgrind.
+instructions: release bench-c ## Counts instructions per operation, and fails above the record; needs Valgrind.
 	target/release/bench costs --instructions target/callgrind $(ARGS)
 
 ### Release
@@ -315,13 +317,13 @@ shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, o
 # These tests check no speed, so an earlier build's profile will do, or one from a slower client.
 test-dist: export PGO_PROFILE ?= $(wildcard target/nodes/leaseholdd.profdata)
 test-dist: export BENCH ?= target/optimised/bench
-test-dist: optimised-bench dist previous-release ## Installs and uses the packages, in containers and from git, or ONLY=PATTERN; needs root and Debian.
+test-dist: optimised-bench dist previous-release ## Installs and uses the packages, or runs ONLY=PATTERN; needs root and Debian.
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
 
 $(DIST_TOOLS)/installed: server/deploy/requirements.txt
 	$(install-python-packages)
 
-crates: build ## Packages the five library crates into target/package, and tries them in other programs, or ONLY=defaults.
+crates: build ## Packages the five library crates, and tries them in other programs, or ONLY=defaults.
 	client-rs/tests/packaged.sh $(ONLY)
 
 DENY = PATH="$(CURDIR)/target/tools/lint/bin:$$PATH" cargo-deny --locked check
