@@ -185,7 +185,7 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
 mod tests {
     use super::*;
 
-    /// Reported in `etcd-io/etcd#9374`: seconds taken for milliseconds.
+    /// Reported in another system: seconds taken for milliseconds.
     #[test]
     fn a_ttl_out_of_range_is_refused_with_the_range() {
         assert_eq!(ttl("1s"), Ok(Duration::from_secs(1)));

@@ -22,7 +22,7 @@
 //!
 //! | connecting thread | the default suits | but not |
 //! |---|---|---|
-//! | `SCHED_FIFO`, with free CPUs | a CPU that stays free, or the kernel's reserve | the case below |
+//! | `SCHED_FIFO`, with free CPUs | a CPU that stays free, or the kernel's reserve | see after the table |
 //! | `SCHED_RR` | the same priority on every CPU | a higher priority on every CPU |
 //! | pinned, in a control group of isolated CPUs | that thread becoming the hot one | a hot thread on the other CPU |
 //!

@@ -123,7 +123,7 @@ async fn futures_poll<F: Future + Unpin>(future: F) -> bool {
     .await
 }
 
-/// Reported in `etcd-io/etcd#17470`: a lock outlives its handle.
+/// Reported in another system: a lock outlives its handle.
 #[tokio::test]
 async fn dropping_a_guard_and_dropping_a_session_give_everything_back() {
     let (server, _client, session) = one_session().await;
@@ -326,7 +326,7 @@ async fn a_cluster_that_is_away_is_an_error_by_the_deadline() {
     assert!(error.message().contains("127.0.0.1:1"), "{error}");
 }
 
-/// Reported in `etcd-io/etcd#10756`: two tasks of one program both have the lock.
+/// Reported in another system: two tasks of one program both have the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_tasks_of_one_session_exclude_each_other() {
     let server = TestServer::start();

@@ -76,7 +76,7 @@ faults! {
     RefuseConnects: 2,
     SlowLink: 2,
     ClogLink: 2,
-    /// Reported in `etcd-io/etcd#7617`: slow syncs make leaders change all the time.
+    /// Reported in another system: slow syncs make leaders change all the time.
     SlowDisk: 3,
     /// EIO in one of the next writes, syncs or makings of files.
     FailDisk: 3,

@@ -34,9 +34,9 @@
 //! nodes. Then the faults end, and the cluster must heal: every shard serves, all nodes agree, and the members are
 //! those that the operator wanted. Half of the runs then destroy the cluster, and `restore` its last backup.
 //!
-//! Seeds also play scripted rounds, whose files have their cases and bounds: either `sickness` or `handover`, then
-//! `go_ahead`, `takeover` and `rejoin`, and in every fourth run `service`. `rejoin` needs fast hardware, and three or
-//! five nodes.
+//! Seeds also play scripted rounds, whose files have their cases and bounds. A run has `takeover`, `go_ahead` and
+//! `rejoin`, and either `sickness` or `handover`. Every fourth run has `service`. `rejoin` needs fast hardware, and
+//! three or five nodes.
 
 mod asker;
 mod bounds;

@@ -4,7 +4,7 @@
 //! whatever happens to the task that started it. Every operation completes exactly once, and needs
 //! nothing newer than Linux 5.15.
 //!
-//! A kernel with a backport, such as Debian's, also works, and on any other a node uses epoll. The tests have
+//! An older kernel works if it has a backport, as Debian's has. Otherwise a node uses epoll. The tests have
 //! run from Linux 6.1 on. Two newer flags are optional. `COOP_TASKRUN` keeps messages from interrupting a busy
 //! core, which cost 14 % of the processor time on 256 connections. The other keeps an idle core from counting
 //! as I/O wait.

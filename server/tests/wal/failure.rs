@@ -43,7 +43,7 @@ async fn assert_latched(log: &Log, kind: ErrorKind, disk: &SimDisk) {
     assert_eq!(disk.count(Io::Sync), syncs, "a failed sync is never tried again");
 }
 
-/// Reported in `cockroachdb/cockroach#37102`: a failed sync is repeated, and "succeeds".
+/// Reported in another system: a failed sync is repeated, and "succeeds".
 #[test]
 fn the_first_failed_sync_is_final() {
     let (disk, history) = with_new_log(small(), async |log, history, disk| {

@@ -416,7 +416,7 @@ fn dead_segments_go_only_when_the_next_opening_is_durable() {
     check_in_bursts(&calls, &[3, 7], PAGES).require(1_200, &BOUNDARIES);
 }
 
-/// Reported in `nats-io/nats-server#7564`: a change is acknowledged before it is on disk.
+/// Reported in another system: a change is acknowledged before it is on disk.
 #[test]
 #[ignore = "compute"]
 fn random_histories() {

@@ -263,7 +263,7 @@ fn a_header_whose_sync_was_cut_off_cannot_vanish_later() {
 
 /// A segment whose name is not durable must not hold the first acknowledged record.
 ///
-/// Reported in `etcd-io/etcd#6368`: a new file is gone after a power failure.
+/// Reported in another system: a new file is gone after a power failure.
 #[test]
 fn the_new_segments_name_is_durable_before_it_is_used() {
     let (disk, _) = five_entries(true);

@@ -136,7 +136,7 @@ fn a_key_of_another_shard_among_several_is_refused_by_the_server() {
     }
 }
 
-/// B149: such a lease would expire before a failed leader can be replaced, so opening it is
+/// Such a lease would expire before a failed leader can be replaced, so opening it is
 /// refused.
 #[test]
 fn a_ttl_shorter_than_a_change_of_leader_or_longer_than_configured_is_refused() {

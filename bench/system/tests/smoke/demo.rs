@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_harness::process::{self, Process};
 
-/// Reported in `etcd-io/etcd#11788`: the example in the documentation does not compare tokens.
+/// Reported in another system: the example in the documentation does not compare tokens.
 #[test]
 fn the_demo_comes_true() {
     let _alone = process::alone();

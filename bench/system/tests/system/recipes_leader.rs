@@ -33,7 +33,7 @@ fn actor(cluster: &Cluster, client: u32, nodes: &[u64], ttl_ms: u32) -> Actor {
 /// The old leader reaches only one node, the bridge. The bridge and two more nodes are a
 /// majority and must elect a leader, however often the old one contacts the bridge.
 ///
-/// Reported in `databendlabs/openraft#2080`: a leader that reaches one node only keeps the others from electing.
+/// Reported in another system: a leader that reaches one node only keeps the others from electing.
 #[test]
 fn a_bridge_does_not_keep_a_majority_from_electing() {
     let _slot = process::beside_others();
@@ -68,7 +68,7 @@ fn agree(cluster: &Cluster) -> bool {
 /// A leader that is cut off together with its clients must not present old answers as current,
 /// and must refuse in time what it cannot do.
 ///
-/// Reported in `databendlabs/openraft#1898`: a leader without a majority answers with old data.
+/// Reported in another system: a leader without a majority answers with old data.
 #[test]
 fn a_leader_that_is_cut_off_says_nothing_old() {
     const TTL_MS: u32 = 2_000;
@@ -208,7 +208,7 @@ fn ask_cut_off(wire: &mut Wire, lease: &bare::Lease, token: u64, timeout: Durati
 
 /// Reads stay linearizable while leadership is transferred repeatedly.
 ///
-/// Reported in `databendlabs/openraft#1749`: stale reads while the leadership moves.
+/// Reported in another system: stale reads while the leadership moves.
 #[test]
 fn reads_while_leadership_moves_are_linearizable() {
     let moves = scaled(8, 100);
@@ -258,7 +258,7 @@ fn reads_while_leadership_moves_are_linearizable() {
 /// After a leadership transfer whose target dies meanwhile, a leader serves requests, and the
 /// leader that tried the transfer can lead again.
 ///
-/// Reported in `hashicorp/raft#696`: an interrupted hand-over leaves a node unusable.
+/// Reported in another system: an interrupted hand-over leaves a node unusable.
 #[test]
 fn a_move_into_a_dying_node_poisons_nobody() {
     let rounds = scaled(5, 50);
@@ -306,7 +306,7 @@ fn a_move_into_a_dying_node_poisons_nobody() {
 /// the others keep, and catches up by snapshot. Every request is answered, and the node continues
 /// to serve.
 ///
-/// Reported in `databendlabs/openraft#1762`: open requests of a replaced leader are never answered.
+/// Reported in another system: open requests of a replaced leader are never answered.
 #[test]
 fn a_deposed_leader_answers_what_it_owes_and_follows_by_snapshot() {
     const KEPT: u64 = 100;
@@ -397,7 +397,7 @@ fn count_answers(
 /// With far more requests than the cluster can handle, no session is lost and the leader stays
 /// in office.
 ///
-/// Reported in `camunda/camunda#5022`: load delays heartbeats and renewals.
+/// Reported in another system: load delays heartbeats and renewals.
 #[test]
 fn overload_costs_no_session_and_no_leadership() {
     let connections = scaled(48, 200);

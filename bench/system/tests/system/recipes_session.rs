@@ -57,7 +57,7 @@ fn snapshot_len(cluster: &Cluster, id: u64) -> u64 {
 /// The cluster forgets the requests of short sessions when these end, remembers those of a
 /// live session across a restart of all nodes, and refuses the request numbers of a dead one.
 ///
-/// Reported in `CurvineIO/curvine#679`: the memory of old requests grows for ever, or is lost.
+/// Reported in another system: the memory of old requests grows for ever, or is lost.
 #[test]
 fn memory_of_requests_lives_exactly_as_long_as_its_session() {
     const PAIRS: u64 = 10;
@@ -191,7 +191,7 @@ fn next(wire: &mut Wire) -> (RequestId, Reply) {
 /// Connections are reset after any number of bytes, in both directions, under load. Neither
 /// side ever reads the rest of an old frame as a new one, and no command is executed twice.
 ///
-/// Reported in `MisterTea/EternalTerminal#815`: a partial write corrupts the stream.
+/// Reported in another system: a partial write corrupts the stream.
 #[test]
 fn connections_cut_anywhere_cost_nothing() {
     /// Connections are cut within this many bytes: some cuts hit the hello, most hit later frames.
@@ -238,7 +238,7 @@ fn connections_cut_anywhere_cost_nothing() {
 /// A hundred clients without a cluster use almost no processor time, and do not reconnect in
 /// step.
 ///
-/// Reported in `etcd-io/jetcd#1134`: clients busy-loop while the cluster is down.
+/// Reported in another system: clients busy-loop while the cluster is down.
 #[test]
 fn clients_without_a_cluster_pause_between_attempts() {
     const CLIENTS: u32 = 100;
@@ -367,7 +367,7 @@ async fn take_all(cluster: &Cluster, count: u32, ttl: Duration) -> Vec<(Client, 
 /// Frames that a former connection delivers late are answered from memory or refused. They
 /// change nothing, and the session continues over its new connection.
 ///
-/// Reported in `apache/zookeeper#353`: late messages of an old connection take effect.
+/// Reported in another system: late messages of an old connection take effect.
 #[test]
 fn late_frames_of_a_former_connection_move_nothing() {
     let _slot = process::beside_others();
@@ -426,7 +426,7 @@ fn late_frames_of_a_former_connection_move_nothing() {
 /// A short election costs no hold. If the cluster is unavailable for longer than the TTL, the
 /// hold is lost once, and nothing renews it afterwards.
 ///
-/// Reported in `hashicorp/consul#912`: a client gives up during an election, or renews what it has called lost.
+/// Reported in another system: a client gives up during an election, or renews what it has called lost.
 #[test]
 fn a_short_gap_keeps_a_hold_and_a_long_one_loses_it_once() {
     let _slot = process::beside_others();
@@ -483,7 +483,7 @@ fn a_short_gap_keeps_a_hold_and_a_long_one_loses_it_once() {
 
 /// After the leader's death, all of its clients reconnect and keep their sessions.
 ///
-/// Reported in `gravitational/teleport#6889`: all clients of a dead leader come back at the same moment.
+/// Reported in another system: all clients of a dead leader come back at the same moment.
 #[test]
 fn the_clients_of_a_dead_leader_all_come_back() {
     // With a thousand clients in one process each of them runs less often, so their TTL is longer.
@@ -527,7 +527,7 @@ fn the_clients_of_a_dead_leader_all_come_back() {
 /// the old one is repeated under it. A time without a leader that is shorter than the TTL ends
 /// nothing.
 ///
-/// Reported in `atomix/copycat#100`: calls of a lost session are repeated in the next one.
+/// Reported in another system: calls of a lost session are repeated in the next one.
 #[test]
 fn calls_of_a_lost_session_end_with_it() {
     const CALLS: usize = 50;

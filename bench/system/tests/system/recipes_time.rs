@@ -50,7 +50,7 @@ fn account(cluster: &Cluster, id: u64, lease: LeaseId) -> Account {
 /// No change of leader gives a silent lease more time than was recorded, the third as little as
 /// the first, and the lease expires after the last one.
 ///
-/// Reported in `etcd-io/etcd#17132`: a lease gets its full time again with each failover.
+/// Reported in another system: a lease gets its full time again with each failover.
 #[test]
 fn a_third_failover_gives_no_more_time_than_the_first() {
     let mut ttl_ms: u32 = scaled(2_000, 120_000);
@@ -113,7 +113,7 @@ fn ends_after_three_failovers(cluster: &mut Cluster, ttl_ms: u32) -> bool {
 /// While leaders are stopped and resumed, the reported remaining time of a lease is within its
 /// TTL, or the request fails.
 ///
-/// Reported in `etcd-io/etcd#12381`: an absurd remaining time while leaders change.
+/// Reported in another system: an absurd remaining time while leaders change.
 #[test]
 fn what_is_left_is_never_absurd_while_leaders_pause() {
     const TTLS_MS: [u32; 2] = [600_000, 5_000];
@@ -177,7 +177,7 @@ fn what_is_left_is_never_absurd_while_leaders_pause() {
 
 /// A failover with very many live leases costs one election, not several.
 ///
-/// Reported in `etcd-io/etcd#9496`: a take-over takes longer with more leases.
+/// Reported in another system: a take-over takes longer with more leases.
 #[test]
 fn many_idle_leases_do_not_delay_a_take_over() {
     const TTL_MS: u32 = 600_000;
@@ -228,7 +228,7 @@ fn many_idle_leases_do_not_delay_a_take_over() {
 
 /// A contender with a short TTL has to wait for the end of the holder's own, longer TTL.
 ///
-/// Reported in `kubernetes/kubernetes#47671`: a waiter judges the holder by its own, shorter TTL.
+/// Reported in another system: a waiter judges the holder by its own, shorter TTL.
 #[test]
 fn a_contender_is_judged_by_the_holders_ttl() {
     const LONG_TTL_MS: u64 = 15_000;
@@ -291,7 +291,7 @@ struct Edge {
 /// An acknowledged renewal extends the lease by the whole TTL, and *dead* means that the lock
 /// is free.
 ///
-/// Reported in `etcd-io/etcd#6978`: a renewal at the last moment is confirmed, and the lease ends anyway.
+/// Reported in another system: a renewal at the last moment is confirmed, and the lease ends anyway.
 #[test]
 fn a_renewal_at_the_edge_is_honoured_or_refused() {
     const TTL_MS: u64 = 1_000;

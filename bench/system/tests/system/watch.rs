@@ -131,7 +131,7 @@ fn a_key_is_watched_from_now_on() {
 
 /// An observer that starts late sees the current leader, and learns when there is none.
 ///
-/// Reported in `etcd-io/etcd#18163`: an observer that comes late does not see the leader.
+/// Reported in another system: an observer that comes late does not see the leader.
 #[test]
 fn a_late_observer_sees_who_leads_and_hears_when_nobody_does() {
     run(async {
@@ -174,7 +174,7 @@ fn a_late_observer_sees_who_leads_and_hears_when_nobody_does() {
 /// An operator ends a leadership by force, and the same session campaigns again at once. That
 /// is a new leadership with a larger token, and observers at the other nodes see both.
 ///
-/// Reported in `etcd-io/etcd#11777`: after a forced removal the old holder is back at once, with its old token.
+/// Reported in another system: after a forced removal the old holder is back at once, with its old token.
 #[test]
 fn a_forced_leader_that_campaigns_again_is_another_leader_to_all_observers() {
     const ROUNDS: usize = 10;
@@ -498,7 +498,7 @@ impl Stubborn {
 /// One watcher at a follower starts from a revision ahead of it. The follower is cut off
 /// until it can catch up only by snapshot.
 ///
-/// Reported in `etcd-io/etcd#9775` and `etcd-io/etcd#2920`: a watch at a node that is cut off is silent, or misses
+/// Reported in another system: a watch at a node that is cut off is silent, or misses
 /// changes.
 #[test]
 fn a_node_that_is_cut_off_says_so_and_comes_back_with_a_state() {
@@ -563,7 +563,7 @@ fn watch_from(from: From) -> Request {
 
 /// No watch outlives its connection, and a node refuses bad requests.
 ///
-/// Reported in `microsoft/etcd3#62`: watches of dead clients are never removed.
+/// Reported in another system: watches of dead clients are never removed.
 #[test]
 fn watches_end_with_their_connection_and_bad_cursors_are_refused() {
     const CYCLES: usize = 50;

@@ -49,7 +49,7 @@ fn a_command_without_the_separator_gets_a_hint() {
     assert!(!has_hint("lock k --nonsense -- true") && !has_hint("get k more"));
 }
 
-/// Reported in `etcd-io/etcd#9374`: seconds taken for milliseconds.
+/// Reported in another system: seconds taken for milliseconds.
 #[test]
 fn bad_input_is_refused_with_its_name() {
     let server = TestServer::start();

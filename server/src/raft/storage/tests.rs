@@ -101,7 +101,7 @@ fn what_was_kept_is_there_after_a_restart() {
     });
 }
 
-/// Reported in `databendlabs/openraft#1795`: a failed read leaves a gap in a follower's log.
+/// Reported in another system: a failed read leaves a gap in a follower's log.
 #[test]
 #[should_panic(expected = "no hole")]
 fn a_hole_is_never_stored() {

@@ -43,7 +43,7 @@ async fn write(
 /// depends on what that one node has on its disk: nothing acknowledged is lost, and no term has two
 /// leaders.
 ///
-/// Reported in `nats-io/nats-server#7567`: votes or entries are lost with the power.
+/// Reported in another system: votes or entries are lost with the power.
 #[test]
 #[ignore = "compute"]
 fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
@@ -107,7 +107,7 @@ fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
 /// logs beyond that point. After it returns, it receives a snapshot over entries that conflict with
 /// it, and loses power before, during or after the installation.
 ///
-/// Reported in `databendlabs/openraft#559`: a snapshot meets a log that contradicts it.
+/// Reported in another system: a snapshot meets a log that contradicts it.
 #[test]
 #[ignore = "compute"]
 fn a_snapshot_over_a_conflicting_log_survives_the_power_at_any_moment() {

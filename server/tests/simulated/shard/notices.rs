@@ -100,7 +100,7 @@ fn a_stale_read_knows_its_age_while_a_notice_is_held() {
     }
 }
 
-/// Reported in `redisson/redisson#3730`: nobody is woken when a lock expires.
+/// Reported in another system: nobody is woken when a lock expires.
 #[test]
 fn a_waiter_at_a_follower_learns_of_its_grant_at_once() {
     run(1, async {

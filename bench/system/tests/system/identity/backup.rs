@@ -184,7 +184,7 @@ fn of_tomorrow(backup: &Path) -> PathBuf {
     path
 }
 
-/// Reported in `etcd-io/etcd#7192`: a restored backup has locks that nobody can release.
+/// Reported in another system: a restored backup has locks that nobody can release.
 #[test]
 fn a_backup_under_load_restored_elsewhere_grants_above_every_old_token() {
     alone(backup_and_restore());

@@ -47,7 +47,7 @@ fn a_change_is_finished_by_another_node_when_its_driver_dies() {
 /// The leader is removed under load and killed during the removal, repeatedly; afterwards
 /// there is a leader, and the members are as requested.
 ///
-/// Reported in `databendlabs/openraft#2091`: removing the leader leaves the cluster without one.
+/// Reported in another system: removing the leader leaves the cluster without one.
 #[test]
 fn a_leader_that_is_killed_while_it_is_removed_leaves_a_leader() {
     let _slot = process::beside_others();
@@ -76,7 +76,7 @@ fn a_leader_that_is_killed_while_it_is_removed_leaves_a_leader() {
 /// Under load, one node is isolated, one is being removed and others are killed in quick
 /// succession; everything that was acknowledged is present at the end.
 ///
-/// Reported in `nats-io/nats-server#7545`: removing a node during a network failure loses data.
+/// Reported in another system: removing a node during a network failure loses data.
 #[test]
 fn faults_around_a_removal_lose_nothing_acknowledged() {
     let _slot = process::beside_others();

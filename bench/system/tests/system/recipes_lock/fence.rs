@@ -94,7 +94,7 @@ impl Counters {
 /// Holders are stopped between reading and writing. With tokens no addition is lost. The same
 /// writes without tokens lose some, which shows that the test can detect a loss.
 ///
-/// Reported in `etcd-io/etcd#11457`: a paused holder overwrites its successor's data.
+/// Reported in another system: a paused holder overwrites its successor's data.
 #[test]
 fn a_guarded_counter_loses_nothing_to_stopped_holders() {
     const TTL_MS: u64 = 2_000;
@@ -161,7 +161,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(5);
 /// All nodes lose their disks and found a new cluster on the old addresses. Handles of the old
 /// cluster must fail at once with an error that says so, and never succeed.
 ///
-/// Reported in `hazelcast/hazelcast#17436`: old clients of a wiped cluster believe that they hold locks in the new one.
+/// Reported in another system: old clients of a wiped cluster believe that they hold locks in the new one.
 #[test]
 fn handles_of_a_cluster_that_is_gone_succeed_in_nothing() {
     let _slot = process::beside_others();

@@ -39,7 +39,7 @@ fn granted_together(answers: &BTreeMap<RequestId, Outcome>, ids: &[RequestId]) -
 /// Giving something back sends one answer to the caller and one to each waiter for which it
 /// makes room. No other waiter receives a frame, whatever it waits for.
 ///
-/// Reported in `rustfs/rustfs#5657`: a release wakes all waiters.
+/// Reported in another system: a release wakes all waiters.
 #[test]
 fn what_is_given_back_costs_one_answer_and_the_grants_it_makes() {
     let crowds: &[usize] = scaled(&[1, 100], &[1, 100, 1_000, 10_000]);

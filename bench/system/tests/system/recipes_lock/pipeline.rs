@@ -120,8 +120,8 @@ fn command_of(request: &Request) -> &Command {
 /// Hundreds of concurrent requests on one connection, of all modes and for several keys,
 /// some of the same session for the same key. Each request must receive exactly its own answer.
 ///
-/// Reported in `atomix/atomix#119`: an answer goes to the wrong call.
-/// Reported in `etcd-io/etcd#10756`: two tasks of one program both have the lock.
+/// Reported in another system: an answer goes to the wrong call.
+/// Reported in another system: two tasks of one program both have the lock.
 #[test]
 fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     const REQUESTS: usize = 300;

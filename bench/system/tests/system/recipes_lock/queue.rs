@@ -29,7 +29,7 @@ fn cpu(cluster: &Cluster, id: u64) -> Duration {
 /// A release sends an answer to its caller and to the next waiter, and to no other client,
 /// however many wait.
 ///
-/// Reported in `rustfs/rustfs#5657`: a release wakes all waiters.
+/// Reported in another system: a release wakes all waiters.
 #[test]
 fn a_release_costs_one_grant_however_many_wait() {
     let crowds: &[usize] = scaled(&[1, 100, 1_000], &[1, 100, 1_000, 10_000]);
@@ -82,8 +82,8 @@ fn force(key: &str, token: Token) -> Request {
 /// A session that acquires a lock again right after its hold was forced away joins the
 /// end of the queue and gets a larger token. A renewal and a repeated acquire change no token.
 ///
-/// Reported in `etcd-io/etcd#11777`: after a forced removal the old holder is back at once, with its old token.
-/// Reported in `bsm/redislock#94`: a token changes with a renewal, or stays the same after a loss.
+/// Reported in another system: after a forced removal the old holder is back at once, with its old token.
+/// Reported in another system: a token changes with a renewal, or stays the same after a loss.
 #[test]
 fn a_token_stays_with_its_hold_and_a_regained_lock_has_a_larger_one() {
     const KEY: &str = "forced";

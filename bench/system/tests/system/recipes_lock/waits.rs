@@ -154,8 +154,8 @@ fn assert_patient(stages: &[Stage], keys: &[KeyInfo]) {
 /// cause that waiter to be forgotten. When all clients stop renewing, the keys become free as the
 /// leases expire.
 ///
-/// Reported in `redisson/redisson#1104`: the timeouts of waiters add up.
-/// Reported in `redisson/redisson#3004`: a waiter is dropped after a built-in limit.
+/// Reported in another system: the timeouts of waiters add up.
+/// Reported in another system: a waiter is dropped after a built-in limit.
 #[test]
 fn waits_that_run_out_delay_nobody_and_a_patient_one_is_not_forgotten() {
     let rounds = scaled(12, 1_200);

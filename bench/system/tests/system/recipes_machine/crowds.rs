@@ -71,7 +71,7 @@ fn burst(crowd: &mut [(Wire, Lease)], round: u64, meanwhile: impl FnOnce()) -> D
 /// Requests of all connections are there when the node goes on after a stop, so that all of
 /// them complete in one turn of its ring: every one is answered.
 ///
-/// Reported in `tokio-rs/io-uring#302`: the queues of `io_uring` overflow, and connections hang.
+/// Reported in another system: the queues of `io_uring` overflow, and connections hang.
 #[test]
 fn a_burst_of_completions_leaves_no_connection_silent() {
     let (connections, rounds) = scaled((400, 5), (1_000, 50));
@@ -89,7 +89,7 @@ fn a_burst_of_completions_leaves_no_connection_silent() {
 
 /// Bursts of many connections while snapshots are written and a node catches up by snapshot.
 ///
-/// Reported in `DataDog/glommio#458`: the queues of `io_uring` overflow, and connections hang.
+/// Reported in another system: the queues of `io_uring` overflow, and connections hang.
 #[test]
 fn bursts_snapshots_and_a_catch_up_at_once_stall_nobody() {
     const ENTRIES: u64 = 50;
@@ -142,7 +142,7 @@ fn bursts_snapshots_and_a_catch_up_at_once_stall_nobody() {
 /// Connections that break in the middle of a frame, by the thousand, or that fall silent
 /// there, beside clients that check every byte they get.
 ///
-/// Reported in `DataDog/glommio#52`: a connection gets another one's bytes.
+/// Reported in another system: a connection gets another one's bytes.
 #[test]
 fn broken_connections_touch_nobody_elses_bytes() {
     let cycles = scaled(1_500, 100_000);
@@ -247,7 +247,7 @@ fn resident_kib(pid: u32) -> u64 {
 
 /// Neither waits that run out nor connections that come and go leave anything behind.
 ///
-/// Reported in `DataDog/glommio#448`: each timeout costs a file descriptor.
+/// Reported in another system: each timeout costs a file descriptor.
 #[test]
 fn waits_and_connections_leave_nothing_behind() {
     /// What an allocator may keep more after the same work once more.
@@ -315,7 +315,7 @@ fn run_out(wire: &mut Wire) {
 /// Connections are spread evenly over the cores, few and many, also those of one client
 /// address, and serve whichever core's shard they ask.
 ///
-/// Reported in `scylladb/seastar#3514`: all connections end up on one core.
+/// Reported in another system: all connections end up on one core.
 #[test]
 fn connections_are_spread_evenly_over_the_cores() {
     const CORES: u32 = 4;

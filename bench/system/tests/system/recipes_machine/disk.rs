@@ -89,7 +89,7 @@ fn last_lines(log: &str) -> String {
 /// exit code and the reason. The other nodes continue, and nothing acknowledged is lost. Once its disk
 /// has room, the node starts again and catches up. A node whose disk has no room at all does not start.
 ///
-/// Reported in `google/leveldb#150`: a full disk kills the process in the middle of a write.
+/// Reported in another system: a full disk kills the process in the middle of a write.
 #[test]
 fn a_node_on_a_full_disk_stops_in_order_and_costs_nothing() {
     const SEGMENT_MIB: u64 = 8;
@@ -172,7 +172,7 @@ fn a_node_on_a_full_disk_stops_in_order_and_costs_nothing() {
 /// File systems that lack common features. An overlay and a tmpfs work, also across a restart;
 /// where no file can be created, the start is refused with an error that names the path.
 ///
-/// Reported in `etcd-io/etcd#3335`: a file system lacks a feature.
+/// Reported in another system: a file system lacks a feature.
 #[test]
 fn other_file_systems_serve_or_are_refused_with_the_path() {
     /// The second run starts on the data of the first.
@@ -233,7 +233,7 @@ fn newest_snapshot(cluster: &Cluster, id: u64) -> PathBuf {
 /// the previous snapshot and the log, however many other nodes are damaged too. The state is the
 /// same on all nodes, also when the damaged node leads.
 ///
-/// Reported in `nats-io/nats-server#7556`: a damaged snapshot replaces good data.
+/// Reported in another system: a damaged snapshot replaces good data.
 #[test]
 fn a_damaged_snapshot_harms_nobody() {
     type Damage = fn(&mut Vec<u8>);

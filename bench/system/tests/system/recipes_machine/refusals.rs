@@ -64,7 +64,7 @@ fn refused(output: &Output, words: &[&str]) {
 /// Where `io_uring` is forbidden, a server falls back to epoll, or with `io = uring` names
 /// the remedy, whichever system call is denied and with whichever error. Clients work without it.
 ///
-/// Reported in `moby/moby#47532`: `io_uring` is forbidden, or memory cannot be locked.
+/// Reported in another system: `io_uring` is forbidden, or memory cannot be locked.
 #[test]
 fn a_machine_without_io_uring_is_told_so_and_clients_work_there() {
     let _slot = process::beside_others();
@@ -104,7 +104,7 @@ fn limited(command: &Command, kib: u64) -> Command {
 /// If too little memory can be locked, the error says how much is needed, and the amount that
 /// it names is sufficient.
 ///
-/// Reported in `DataDog/glommio#606`: `io_uring` is forbidden, or memory cannot be locked.
+/// Reported in another system: `io_uring` is forbidden, or memory cannot be locked.
 #[test]
 fn lockable_memory_is_refused_or_enough() {
     if !leasehold_harness::skip::installed(&["setpriv"]) {
@@ -139,7 +139,7 @@ fn lockable_memory_is_refused_or_enough() {
 /// Signals without a meaning do not affect a server under load, which still stops in order
 /// afterwards.
 ///
-/// Reported in `DataDog/glommio#499`: a signal disturbs the runtime.
+/// Reported in another system: a signal disturbs the runtime.
 #[test]
 fn signals_without_a_meaning_change_nothing() {
     let _slot = process::beside_others();
