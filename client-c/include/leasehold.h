@@ -562,7 +562,8 @@ int leasehold_begin_join(leasehold_client client, const char *name, uint32_t par
  * pause, unless it moves meanwhile. The pause is 1 second, and doubles with each failure up to 30
  * seconds. It is 1 second again after a plain release, or after work that ran for 30 seconds. If all
  * its partitions have failed three times in a row, the worker makes room for a standby. Does not
- * block. Any other lock stays held, and the result is LEASEHOLD_BAD_COMBINATION. */
+ * block. The group's lock-delay applies too. Any other lock stays held, and the result is
+ * LEASEHOLD_BAD_COMBINATION. */
 int leasehold_restart(leasehold_lock partition, leasehold_error *error);
 
 /* Begins to hand all partitions over. Go on dispatching until LEASEHOLD_EVENT_LEFT. Does not block.

@@ -25,14 +25,18 @@ int main(int argc, char **argv) {
     leasehold_lock lock;
     static heard all;
 
-    OK(leasehold_join(client, "endings", 1, 60000, 0, &options, LEASEHOLD_FOREVER, &group, &error));
+    /* Without a lock-delay, which would hide the pause. */
+    OK(leasehold_join(client, "pauses", 1, 60000, 0, NULL, LEASEHOLD_FOREVER, &group, &error));
     OK(leasehold_restart(next_partition(client, &all), &error));
     lock = next_partition(client, &all);
     double failed = now();
     OK(leasehold_restart(lock, &error));
     FAILS(LEASEHOLD_BAD_HANDLE, leasehold_restart(lock, &error));
-    leasehold_lock partition = next_partition(client, &all);
+    next_partition(client, &all);
     CHECK(now() - failed > 1.9);
+
+    OK(leasehold_join(client, "endings", 1, 60000, 0, &options, LEASEHOLD_FOREVER, &group, &error));
+    leasehold_lock partition = next_partition(client, &all);
 
     leasehold_want wants[] = {{"{endings}/a", 0, 0, 0, 0}, {"{endings}/b", 0, 0, 0, 0}};
     OK(leasehold_acquire_all(session, wants, 2, LEASEHOLD_FOREVER, &options, &lock, &error));

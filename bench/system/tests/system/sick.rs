@@ -89,7 +89,8 @@ fn a_slow_leader_is_named_and_hands_over_unless_an_operator_insists() {
 
 #[test]
 fn a_leader_that_pauses_hands_over_the_shards_of_all_its_cores() {
-    let _slot = process::beside_others();
+    // A leader moves only to a node that is steadily fast, and on a full machine none is.
+    let _alone = process::alone();
     stall::unless_stalled(stall::TEST_ELECTION, || {
         // Longer timeouts, so that no pause causes an election.
         let spec = Spec { shards: 4, ..Spec::default() }.flag("cores", 2);
@@ -168,7 +169,8 @@ fn an_idle_leader_whose_disk_hangs_hands_over_and_does_not_count_for_the_quorum(
 
 #[test]
 fn leadership_returns_to_the_preferred_node_and_a_vital_zone_is_named() {
-    let _slot = process::beside_others();
+    // A leader moves only to a node that is steadily fast, and on a full machine none is.
+    let _alone = process::alone();
     let mut cluster = Cluster::prepare(Spec::default()).expect("a directory");
     let start = |cluster: &mut Cluster, id, zone, priority| {
         let mut command = cluster.command(id).expect("a command");
@@ -179,9 +181,6 @@ fn leadership_returns_to_the_preferred_node_and_a_vital_zone_is_named() {
         start(&mut cluster, id, zone, priority);
     }
     until("the preferred node leads", || cluster.leader(0) == Some(3));
-    until("the move is counted", || {
-        moves(&cluster, 1, "priority") + moves(&cluster, 2, "priority") > 0
-    });
     let seen = cluster.cli(&["status", "--wait-healthy", "--timeout", "1m"]);
     assert!(seen.status.success(), "{}", seen.text());
     assert!(
@@ -195,6 +194,10 @@ fn leadership_returns_to_the_preferred_node_and_a_vital_zone_is_named() {
     cluster.terminate(3, PATIENCE).expect("it ends");
     start(&mut cluster, 3, "c", 5);
     until("it leads again", || cluster.leader(0) == Some(3));
+    // Only now: it may have won the first election.
+    until("the move is counted", || {
+        moves(&cluster, 1, "priority") + moves(&cluster, 2, "priority") > 0
+    });
     until("its new zone is shown", || status(&cluster)["nodes"][2]["zone"] == "c");
     assert_eq!(status(&cluster)["nodes"][2]["leader_priority"], 5);
 }
