@@ -32,14 +32,7 @@ fn operate(cluster: &Cluster, line: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Saves the nodes' logs as the manual says.
-fn save_logs(cluster: &Cluster) {
-    for id in cluster.ids() {
-        fs::write(cluster.path().join(format!("node{id}.log")), cluster.log(id)).expect("writable");
-    }
-}
-
-/// Runs the manual's command with this beginning on the saved logs. Returns its exit code, and what it prints.
+/// Runs the manual's command with this beginning on the nodes' logs. Returns its exit code, and what it prints.
 fn as_in_the_manual(cluster: &Cluster, start: &str, at: &str) -> (i32, String) {
     let pages = documents::all().expect("readable");
     let page = pages.iter().find(|it| it.path.ends_with("operate/elections.md")).expect("a page");
@@ -58,7 +51,6 @@ fn as_in_the_manual(cluster: &Cluster, start: &str, at: &str) -> (i32, String) {
 fn holder(cluster: &Cluster, at: &str) -> (i32, String) {
     let mut answer = (0, String::new());
     until("the logs tell", || {
-        save_logs(cluster);
         answer = as_in_the_manual(cluster, "leasehold holder", at);
         !["the logs end", "no census", "no line"].iter().any(|doubt| answer.1.contains(doubt))
     });
@@ -70,7 +62,6 @@ fn now() -> String {
 }
 
 fn merged(cluster: &Cluster) -> Vec<Value> {
-    save_logs(cluster);
     let (code, text) = as_in_the_manual(cluster, "zcat ", "");
     assert_eq!(code, 0, "{text}");
     text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()

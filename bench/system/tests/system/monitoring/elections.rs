@@ -39,8 +39,9 @@ fn candidate(cluster: &Cluster) -> Pipe {
 
 fn pass_on(leader: &mut Pipe, standby: &mut Pipe) {
     leader.done(json!({ "op": "release", "key": KEY }));
-    leader.send(json!({ "id": 900, "op": "acquire", "key": KEY }));
     assert_eq!(standby.reply(900)["ok"], true);
+    // Only now, because it could overtake the standby's request.
+    leader.send(json!({ "id": 900, "op": "acquire", "key": KEY }));
     std::mem::swap(leader, standby);
 }
 
