@@ -155,6 +155,10 @@ impl Plan {
         self.features.contains(&feature)
     }
 
+    pub(super) fn lowers_open_waits(&self) -> bool {
+        self.limits.iter().any(|limit| matches!(limit, (Limit::OpenWaits, Some(_))))
+    }
+
     /// Whether every request of the library gets its answer at once.
     pub(super) fn is_punctual(&self) -> bool {
         !self.has(Feature::Storms) && !self.has(Feature::Pauses)

@@ -11,7 +11,7 @@ use super::process::{Life, Process};
 use super::{BEAT, Phase, Program};
 use crate::clock::BootTime;
 use crate::core::tests::rig::{ms, plain};
-use crate::core::{Further, Held, HoldCell, LossCause, OpId, Wait, WatchId, Work};
+use crate::core::{Further, Held, HoldCell, LossCause, OpId, Patience, Wait, WatchId, Work};
 use crate::error::Failure;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +200,10 @@ impl Program {
             return self.work(index);
         };
         let Task { process, role, .. } = *task;
+        // The session's waits may all be for this task's locks. At their limit, a patient request would never end.
+        if !task.holds.is_empty() && self.plan.lowers_open_waits() {
+            wish.options.patience = Patience::None;
+        }
         if wish.options.reentrant {
             // A shared key can have one hold in the session, and another in a side session.
             let outer =
