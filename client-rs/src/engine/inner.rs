@@ -193,7 +193,9 @@ impl Inner {
     }
 
     pub(super) fn close_ports(&mut self) {
-        std::mem::take(&mut self.ports).into_values().for_each(|port| port.order(Order::Close));
+        for port in std::mem::take(&mut self.ports).into_values() {
+            port.order(Order::Close);
+        }
     }
 
     fn take_events(&mut self, now: BootTime, deliveries: &mut Vec<Delivery>) {
