@@ -48,6 +48,9 @@ fn run(cluster: &Cluster, mut program: Command, way: &str) {
     let mut output = BufReader::new(process.child().stdout.take().expect("piped")).lines();
     until(&format!("{way}: it answers"), || switch_over(cluster, way));
     if ["acquire", "dispatch", "threads"].contains(&way) {
+        thread::sleep(Duration::from_secs(1));
+        let exit = process.child().try_wait().expect("it is a child");
+        assert_eq!(exit, None, "{way}: its call has returned");
         return; // A thread that waits in the call cannot hang.
     }
     writeln!(input).expect("it runs");

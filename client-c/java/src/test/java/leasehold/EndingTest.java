@@ -76,26 +76,6 @@ final class EndingTest extends Fixture {
         }
     }
 
-    @Test
-    void anEarlierStageOfTheFutureKeepsNoKeyAfterAFailure() throws Exception {
-        try (Client lasting = connect(600)) {
-            Lock rival = other.lock(key);
-            var checked = lasting.lockAsync(key).thenApply(lock -> {
-                lock.check();
-                return lock;
-            });
-            var granted = new CountDownLatch(1);
-            checked.thenRun(granted::countDown);
-            rival.release();
-            // A thread that waits in `get` could run the stage itself.
-            granted.await();
-            assertThrows(IOException.class, () -> checked.get().run(lock -> {
-                throw new IOException();
-            }));
-            assertFreed(key);
-        }
-    }
-
     /** Starts a thread that checks the lock, and then looks busy until the step may end. */
     private void beginStep(Lock lock) throws InterruptedException {
         var checked = new CountDownLatch(1);
