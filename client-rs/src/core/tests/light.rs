@@ -4,7 +4,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, Revision, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
-use leasehold_protocol::request::{Freshness, GetRequest, Request};
+use leasehold_protocol::request::{Freshness, GetRequest, ListRequest, Request};
 
 use super::super::{SessionId, StreamState, Wait};
 use super::rig::*;
@@ -163,19 +163,77 @@ fn after_changes_of_the_leader_it_returns_to_two_connections() {
     assert_eq!((rig.connects.len(), rig.conns.len(), conns_to(&rig, unconnected)), (3, 2, 1));
 }
 
+fn crash(rig: &mut Rig, node: u64) {
+    let addr = format!("n{node}:1");
+    let conn = *rig.conns.iter().find(|(_, to)| **to == addr).expect("connected").0;
+    rig.nodes.insert(addr, Node::Down);
+    rig.break_conn(conn);
+}
+
+/// A client that has just learnt, on its spare connection, that a node without a connection leads.
+fn after_the_leaders_crash() -> (Rig, SessionId, Sent) {
+    let (mut rig, session) = settled(1);
+    rig.leader = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");
+    crash(&mut rig, 1);
+    rig.acquire(session, "first", Wait::Unlimited);
+    let (first, leader) = (rig.take_acquire(), NodeId(rig.leader));
+    rig.answer(&first, &Reply::Outcome(OutcomeReply { outcome: granted(1, 6, 2), leader }));
+    (rig, session, first)
+}
+
+/// A client that has just lost its spare connection, and has read a key since.
+fn after_a_followers_crash() -> (Rig, SessionId) {
+    let (mut rig, session) = settled(1);
+    let spare = (2..=3).find(|node| conns_to(&rig, *node) == 1).expect("two of three");
+    crash(&mut rig, spare);
+    rig.call(Some(SHARD), get(), ms(1_000));
+    rig.turn();
+    assert_eq!(rig.conns.len(), 1, "a fleet of readers must not shake hands all at once");
+    (rig, session)
+}
+
+fn burst(rig: &mut Rig, session: SessionId) {
+    for key in 0..100 {
+        rig.acquire(session, &format!("k{key}"), Wait::Unlimited);
+    }
+}
+
 #[test]
 fn after_a_crash_its_acquires_use_the_spare_and_wait_for_no_handshake() {
-    let (mut rig, session) = settled(1);
-    let unconnected = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");
-    let dead = *rig.conns.iter().find(|(_, addr)| *addr == "n1:1").expect("connected").0;
-    rig.nodes.insert("n1:1".to_owned(), Node::Down);
-    rig.leader = unconnected;
-    rig.break_conn(dead);
-    rig.acquire(session, "first", Wait::Unlimited);
-    let (first, leader) = (rig.take_acquire(), NodeId(unconnected));
-    rig.answer(&first, &Reply::Outcome(OutcomeReply { outcome: granted(1, 6, 2), leader }));
+    let (mut rig, session, first) = after_the_leaders_crash();
     rig.acquire(session, "second", Wait::Unlimited);
-    assert_eq!((rig.take_acquire().conn, conns_to(&rig, unconnected)), (first.conn, 0));
+    assert_eq!((rig.take_acquire().conn, conns_to(&rig, rig.leader)), (first.conn, 0));
     wait(&mut rig, 15);
-    assert_eq!(conns_to(&rig, unconnected), 1);
+    assert_eq!(conns_to(&rig, rig.leader), 1);
+}
+
+#[test]
+fn a_burst_after_a_crash_does_not_fill_the_spare() {
+    let (mut rig, session, first) = after_the_leaders_crash();
+    burst(&mut rig, session);
+    let on_the_spare = (0..100).filter(|_| rig.take_acquire().conn == first.conn).count();
+    assert!(on_the_spare <= 64, "{on_the_spare}");
+}
+
+#[test]
+fn a_burst_after_a_crash_gives_renewals_their_own_connection_at_once() {
+    let (mut rig, session) = after_a_followers_crash();
+    burst(&mut rig, session);
+    assert_eq!(conns_to(&rig, 1), 2);
+}
+
+#[test]
+fn a_listing_after_a_crash_gives_renewals_their_own_connection_at_once() {
+    let (mut rig, _) = after_a_followers_crash();
+    let list = ListRequest {
+        shard: SHARD,
+        prefix: Vec::new(),
+        after: Vec::new(),
+        limit: 256,
+        freshness: Freshness::Linearizable,
+        timeout_ms: 0,
+    };
+    rig.call(Some(SHARD), Request::List(list), ms(1_000));
+    rig.turn();
+    assert_eq!(conns_to(&rig, 1), 2);
 }

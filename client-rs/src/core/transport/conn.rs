@@ -44,6 +44,16 @@ impl Lane {
     }
 }
 
+/// How much the requests on a connection can delay a renewal behind them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Traffic {
+    Light,
+    /// A read, whose answer may be large.
+    Read,
+    /// A backlog or a listing, which can fill a narrow link for longer than a TTL.
+    Heavy,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// The one that takes the requests for its address and lane.
@@ -123,10 +133,10 @@ pub(super) struct Conn {
     pub(super) is_ready: bool,
     /// The driver was asked to write and has not fetched the output yet.
     pub(super) writing: bool,
-    /// Whether the partner lane has used it, since that was last told to open its own.
-    is_borrowed: bool,
-    /// Whether it has had a backlog, or a read, whose answer may be large.
-    has_had_bulk: bool,
+    /// Whether the partner lane has used it.
+    is_shared: bool,
+    /// The heaviest that it has had.
+    pub(super) traffic: Traffic,
 }
 
 impl Conn {
@@ -148,8 +158,8 @@ impl Conn {
             stream: StreamState::Dialing,
             is_ready: false,
             writing: false,
-            is_borrowed: false,
-            has_had_bulk: false,
+            is_shared: false,
+            traffic: Traffic::Light,
         }
     }
 
@@ -171,14 +181,13 @@ impl Conn {
 
     /// Notes a request that was just sent. Returns the lane that now needs a connection of its own.
     #[inline]
-    pub(super) fn note_request(&mut self, lane: Lane, is_read: bool) -> Option<Lane> {
-        self.is_borrowed |= lane != self.lane;
-        self.has_had_bulk |= is_read || self.has_backlog();
-        if !(self.is_borrowed && self.has_had_bulk) {
-            return None;
-        }
-        self.is_borrowed = false;
-        self.lane.partner()
+    pub(super) fn note_request(&mut self, lane: Lane, traffic: Traffic) -> Option<Lane> {
+        let traffic = if self.has_backlog() { Traffic::Heavy } else { traffic };
+        let (is_borrowed, is_heavier) = (lane != self.lane, traffic > self.traffic);
+        self.is_shared |= is_borrowed;
+        self.traffic = self.traffic.max(traffic);
+        let is_crowded = self.is_shared && self.traffic > Traffic::Light;
+        self.lane.partner().filter(|_| is_crowded && (is_borrowed || is_heavier))
     }
 
     /// Whether any open request fits.

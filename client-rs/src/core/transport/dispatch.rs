@@ -7,7 +7,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
-use super::conn::{InFlight, Lane};
+use super::conn::{InFlight, Lane, Traffic};
 use super::detector::{Service, Standing};
 use super::exchange::{Class, Exchange, State};
 use super::nodes::Target;
@@ -163,8 +163,10 @@ impl<T> Transport<T> {
         let may_wait = lane == Lane::Stream || exchange.class != Class::Keepalive && !has_waited;
         // After the loss of a node, all its clients would shake hands with the new leader at once.
         let is_storm = lane != Lane::Stream && self.now < self.detector.calm_at();
-        let is_healthy = |conn: ConnId| self.standing_at(conn, service) == Standing::Healthy;
-        let ready = route.best_ready().filter(|conn| !may_wait || is_storm && is_healthy(*conn));
+        let can_stand_in = |conn: ConnId| {
+            self.standing_at(conn, service) == Standing::Healthy && !self.conns[conn].has_backlog()
+        };
+        let ready = route.best_ready().filter(|conn| !may_wait || is_storm && can_stand_in(*conn));
         match (route.choose(lot), ready) {
             (Choice::Connect(target), Some(conn)) => {
                 return Some(self.note_detour(conn, target, lane, service));
@@ -200,8 +202,10 @@ impl<T> Transport<T> {
     /// Tells the detector if a request takes `used` only for lack of a better connection. Returns `used`.
     fn note_detour(&mut self, used: ConnId, best: Target, lane: Lane, service: Service) -> ConnId {
         if self.conns.primary(best, lane).is_none() {
-            let standing = self.standing_at(used, service);
-            self.signal(|detector, context| detector.detoured(context, best, lane, standing));
+            let (standing, traffic) = (self.standing_at(used, service), self.conns[used].traffic);
+            self.signal(|detector, context| {
+                detector.detoured(context, best, lane, standing, traffic);
+            });
         }
         used
     }
@@ -250,7 +254,7 @@ impl<T> Transport<T> {
         let what = InFlight::Exchange { exchange: id, sent_at: self.now, answered: false };
         match self.put_out(conn, request, what) {
             Ok(()) => {
-                self.await_answer(id, conn);
+                self.await_answer(id, conn, request);
                 return true;
             }
             // The request is too large for a frame, and a retry would not change that.
@@ -264,7 +268,7 @@ impl<T> Transport<T> {
     }
 
     #[inline]
-    fn await_answer(&mut self, id: ExchangeId, conn: ConnId) {
+    fn await_answer(&mut self, id: ExchangeId, conn: ConnId, request: &Request) {
         let exchange = self.exchanges.get_mut(id).expect("it was just sent");
         exchange.attempts += 1;
         exchange.last_sent = self.now;
@@ -283,12 +287,17 @@ impl<T> Transport<T> {
         // A request to any node, such as a ping, has a short answer.
         let is_read =
             matches!(exchange.class, Class::Call | Class::Idempotent) && exchange.shard.is_some();
+        let traffic = match request {
+            Request::List(_) | Request::ListAhead(_) => Traffic::Heavy,
+            _ if is_read => Traffic::Read,
+            _ => Traffic::Light,
+        };
         if is_usual && exchange.attempts == 1 {
             self.time_first_attempt(id, due);
         } else {
             self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
         }
-        if let Some(missing) = self.conns[conn].note_request(lane, is_read) {
+        if let Some(missing) = self.conns[conn].note_request(lane, traffic) {
             self.note_detour(conn, self.conns[conn].target, missing, Service::Node);
         }
     }

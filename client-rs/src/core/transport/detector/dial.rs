@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Action, Context, Detector, Standing};
 use crate::clock::BootTime;
-use crate::core::transport::conn::{Conn, Lane};
+use crate::core::transport::conn::{Conn, Lane, Traffic};
 use crate::core::transport::nodes::Target;
 
 /// How long a client keeps only one connected node. This spares the nodes a second connection from
@@ -51,16 +51,20 @@ impl Detector {
         self.storm.follows_crash && now < self.storm.until
     }
 
-    /// Signal: for lack of this connection, a request has gone to a node whose standing is `used`.
+    /// Signal: for lack of this connection, a request has gone to a node whose standing is `used`, on a connection
+    /// with this `traffic`.
     pub(in crate::core::transport) fn detoured(
         &mut self,
         context: &Context<'_>,
         target: Target,
         lane: Lane,
         used: Standing,
+        traffic: Traffic,
     ) {
         let has_only_suspects = used != Standing::Healthy && context.conns.ready(target).is_none();
-        let cannot_wait = has_only_suspects && !self.follows_crash(context.now);
+        // A storm can outlast a TTL, so renewals must not spend it behind heavy traffic.
+        let cannot_wait =
+            traffic == Traffic::Heavy || has_only_suspects && !self.follows_crash(context.now);
         if context.now >= self.connects_from(target)
             && (cannot_wait || context.now >= self.calm_at())
         {

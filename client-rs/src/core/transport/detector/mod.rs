@@ -16,7 +16,7 @@
 //! | a keepalive fails repeatedly | | connect to a further node | `dial` |
 //! | only one node is connected | | open a spare connection, unless there is a storm | |
 //! | a third node's connection is so idle that it needs a ping | | close it, unless that node leads | |
-//! | a request had to take a detour, or a connection that two lanes share has bulk traffic | | open the missing connection, unless there is a storm | |
+//! | a request had to take a detour, or a connection that two lanes share has bulk traffic | | open the missing connection; in a storm, only if the traffic is heavy | |
 //! | a keepalive has a third of its TTL left, and has not reached its host | | connect anew to each silent node in turn, ever more often | `urgent_renewals` |
 //!
 //! A *storm* follows the loss of a node, which thousands of clients notice at once. Their handshakes would
