@@ -16,6 +16,8 @@ use super::exit::CliError;
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7400";
 /// Deadline of a request unless `--timeout` states another.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The library's limit for one request. `--timeout` may be longer, because it also ends waits of many requests.
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_mins(10);
 
 /// See the module.
 #[derive(Args, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -100,7 +102,8 @@ impl TlsOptions {
 
 impl Options {
     pub(super) fn config(&self) -> Result<Config, CliError> {
-        let mut config = Config::new(&self.endpoints)?.call_timeout(self.timeout());
+        let call_timeout = self.timeout().min(REQUEST_TIMEOUT_MAX);
+        let mut config = Config::new(&self.endpoints)?.call_timeout(call_timeout);
         config = config.label(self.label()).with_explicit_failures();
         config = self.tls.apply(config);
         if let Some(cluster) = &self.cluster {

@@ -32,7 +32,8 @@ fn status_tells_a_missing_node_from_a_missing_majority() {
         let first = output.stdout().lines().next().unwrap_or("").to_owned();
         (output.status.code(), first)
     };
-    let (code, said) = status(&["--wait-healthy", "--timeout", "1m"]);
+    // The manual's wait for a quarantine, which is longer than any request may take.
+    let (code, said) = status(&["--wait-healthy", "--timeout", "11m"]);
     assert_eq!(code, Some(0), "{said}");
     assert!(said.starts_with("3 of 3 nodes healthy, node "), "{said}");
     let children = format!("/proc/{0}/task/{0}/children", dev.pid());
