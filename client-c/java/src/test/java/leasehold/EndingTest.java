@@ -12,6 +12,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
 
 /** The rules for the end of work, and the correct programs that they must not hit. */
@@ -74,6 +75,48 @@ final class EndingTest extends Fixture {
             mayEnd.countDown();
             assertFreed(key);
         }
+    }
+
+    @Test
+    void aCallbackThreadThatAwaitsTasksKeepsNoKeyAfterAFailure() throws Exception {
+        assertFreedBesideACallbackThread(Thread.State.WAITING);
+    }
+
+    @Test
+    void aSpareCallbackThreadKeepsNoKeyAfterAFailure() throws Exception {
+        assertFreedBesideACallbackThread(Thread.State.TIMED_WAITING);
+    }
+
+    /** Reads the token in a stage of the future, and fails once the stage's thread is idle in this state. */
+    private void assertFreedBesideACallbackThread(Thread.State idle) throws Exception {
+        Lock rival = other.lock(key);
+        var ran = new CompletableFuture<Thread>();
+        CompletableFuture<Lock> granted = client.lockAsync(key).thenApply(lock -> {
+            lock.token();
+            ran.complete(Thread.currentThread());
+            return lock;
+        });
+        rival.release();
+        // A thread that waits for `granted` could run the stage itself.
+        Thread thread = ran.get();
+        while (awaitRest(thread) != idle && thread.isAlive()) {
+            // During a task, another thread takes over the wait for tasks.
+            CompletableFuture.runAsync(() -> LockSupport.parkNanos(TimeUnit.MILLISECONDS.toNanos(20)),
+                    task -> client.dispatcher.callbacks.submit(new Tasks.Task(task))).get();
+        }
+        // `run` would forget the stage's check.
+        assertThrows(IOException.class, () -> {
+            try (Lock _ = granted.get()) {
+                throw new IOException();
+            }
+        });
+        // A spare thread ends within seconds, which would also free the key.
+        other.request(key).timeout(Duration.ZERO).acquire().release();
+    }
+
+    private static Thread.State awaitRest(Thread thread) throws Exception {
+        eventually(() -> !List.of(Thread.State.RUNNABLE, Thread.State.BLOCKED).contains(thread.getState()));
+        return thread.getState();
     }
 
     /** Starts a thread that checks the lock, and then looks busy until the step may end. */
