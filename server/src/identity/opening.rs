@@ -30,7 +30,10 @@ impl Installation {
         match self {
             Self::Unopened => Ok(()),
             Self::Opening(id) if id == cluster_id => Ok(()),
-            Self::Opening(_) | Self::Used => Err("this directory has had a cluster before"),
+            Self::Opening(_) => Err("this directory has had a cluster before"),
+            Self::Used => {
+                Err("this directory has had a cluster before, or an earlier release wrote it")
+            }
             Self::Copied => {
                 Err("this is a copy of the directory, and another copy may have opened a cluster")
             }
