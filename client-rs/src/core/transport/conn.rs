@@ -107,7 +107,6 @@ impl InFlight {
 
 /// A connection and its open requests.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Conn {
     pub(super) id: ConnId,
     pub(super) target: Target,
