@@ -176,7 +176,8 @@ fn after_the_leaders_crash() -> (Rig, SessionId, Sent) {
     rig.leader = (1..=3).find(|node| conns_to(&rig, *node) == 0).expect("two of three");
     crash(&mut rig, 1);
     rig.acquire(session, "first", Wait::Unlimited);
-    let (first, leader) = (rig.take_acquire(), NodeId(rig.leader));
+    let first = rig.take_acquire();
+    let leader = NodeId(rig.leader);
     rig.answer(&first, &Reply::Outcome(OutcomeReply { outcome: granted(1, 6, 2), leader }));
     (rig, session, first)
 }
@@ -211,7 +212,8 @@ fn after_a_crash_its_acquires_use_the_spare_and_wait_for_no_handshake() {
 fn a_burst_after_a_crash_does_not_fill_the_spare() {
     let (mut rig, session, first) = after_the_leaders_crash();
     burst(&mut rig, session);
-    let on_the_spare = (0..100).filter(|_| rig.take_acquire().conn == first.conn).count();
+    let sent: Vec<_> = (0..100).map(|_| rig.take_acquire()).collect();
+    let on_the_spare = sent.iter().filter(|acquire| acquire.conn == first.conn).count();
     assert!(on_the_spare <= 64, "{on_the_spare}");
 }
 

@@ -134,7 +134,7 @@ pub(super) struct Conn {
     pub(super) writing: bool,
     /// Whether the partner lane has used it.
     is_shared: bool,
-    /// The heaviest that it has had.
+    /// The heaviest traffic since the connection was opened.
     pub(super) traffic: Traffic,
 }
 
@@ -182,11 +182,13 @@ impl Conn {
     #[inline]
     pub(super) fn note_request(&mut self, lane: Lane, traffic: Traffic) -> Option<Lane> {
         let traffic = if self.has_backlog() { Traffic::Heavy } else { traffic };
-        let (is_borrowed, is_heavier) = (lane != self.lane, traffic > self.traffic);
+        let is_borrowed = lane != self.lane;
+        let is_heavier = traffic > self.traffic;
         self.is_shared |= is_borrowed;
         self.traffic = self.traffic.max(traffic);
         let is_crowded = self.is_shared && self.traffic > Traffic::Light;
-        self.lane.partner().filter(|_| is_crowded && (is_borrowed || is_heavier))
+        // The detector may have declined during a storm, so a later or heavier request asks again.
+        if is_crowded && (is_borrowed || is_heavier) { self.lane.partner() } else { None }
     }
 
     /// Whether any open request fits.

@@ -202,7 +202,8 @@ impl<T> Transport<T> {
     /// Tells the detector if a request takes `used` only for lack of a better connection. Returns `used`.
     fn note_detour(&mut self, used: ConnId, best: Target, lane: Lane, service: Service) -> ConnId {
         if self.conns.primary(best, lane).is_none() {
-            let (standing, traffic) = (self.standing_at(used, service), self.conns[used].traffic);
+            let standing = self.standing_at(used, service);
+            let traffic = self.conns[used].traffic;
             self.signal(|detector, context| {
                 detector.detoured(context, best, lane, standing, traffic);
             });
