@@ -30,8 +30,13 @@ fn acquire(key: &str) -> Value {
 }
 
 fn acquire_all(pipe: &mut Pipe, keys: impl Iterator<Item = String>) {
+    ask_for_each(pipe, "acquire", keys);
+}
+
+fn ask_for_each(pipe: &mut Pipe, op: &str, keys: impl Iterator<Item = String>) {
     for chunk in keys.collect::<Vec<_>>().chunks(250) {
-        let ids: Vec<_> = chunk.iter().map(|key| pipe.send(acquire(key))).collect();
+        let ids: Vec<_> =
+            chunk.iter().map(|key| pipe.send(json!({ "op": op, "key": key }))).collect();
         for id in ids {
             assert_eq!(pipe.reply(id)["ok"], true);
         }
@@ -53,9 +58,11 @@ fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
     assert!(history["holds"][1]["ended_ms"].is_u64(), "the successor has released: {history}");
     // Long keys fill the shard's history sooner. About 2,800 of these fit.
     let mut busy = real.pipe(&["pipe", "--ttl", "10m"]);
-    acquire_all(&mut busy, (0..4000).map(|index| format!("{{a}}{index:0500}")));
+    let keys = (0..4000).map(|index| format!("{{a}}{index:0500}"));
+    acquire_all(&mut busy, keys.clone());
+    // The pipe's end would abandon them, and losses have a memory of their own.
+    ask_for_each(&mut busy, "release", keys);
     busy.end();
-    eventually("all have ended", || real.json(&["ls", "--limit", "1"]) == json!([]));
     let shard = real.json(&["get", key])["shard"].as_u64().unwrap() as u32;
     let leader = real.0.wait_leader(shard, PATIENCE).unwrap();
     real.0.kill(leader).unwrap();
