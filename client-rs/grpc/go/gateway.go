@@ -55,6 +55,9 @@ type gateway struct {
 }
 
 // dialer returns a function that makes a channel, which connects when it is first used.
+//
+// The flow-control windows stay adaptive, although their pings cost about 5 % of the speed. A fixed small
+// window would slow a distant watch, and a large one would queue renewals behind a watch on a narrow link.
 func dialer(config Config, pace *pace, token *accessToken) func(route) (*gateway, error) {
 	security := insecure.NewCredentials()
 	if config.TLS != nil {

@@ -25,8 +25,9 @@ func (c *Client) supervise(ctx context.Context, g *gateway, key string) (context
 		c.gateways.prefer(other)
 		return nil
 	}
-	go func() {
-		for sleep(ctx, interval) {
+	// Most calls end before the first check, and so need no goroutine.
+	checks := time.AfterFunc(interval, func() {
+		for isWaiting := ctx.Err() == nil; isWaiting; isWaiting = sleep(ctx, interval) {
 			if !isDown(g.sharedCheck(ctx, key, timeout, interval/2)) {
 				continue
 			}
@@ -37,6 +38,9 @@ func (c *Client) supervise(ctx context.Context, g *gateway, key string) (context
 				cancel()
 			}
 		}
-	}()
-	return ctx, cancel
+	})
+	return ctx, func() {
+		checks.Stop()
+		cancel()
+	}
 }
