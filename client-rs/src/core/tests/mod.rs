@@ -18,6 +18,7 @@ mod leases;
 mod light;
 mod lines;
 mod members;
+mod narrow;
 mod outages;
 mod overload;
 mod patience;

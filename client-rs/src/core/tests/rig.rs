@@ -13,8 +13,8 @@ use leasehold_protocol::ids::{
 use leasehold_protocol::limits::CLIENT_BODY_MAX;
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{
-    ErrorReply, HeldKey, HoldsReply, LeaderHint, NodeAddress, OutcomeReply, RESTORED, RenewReply,
-    RenewResult, Reply, ServerHello,
+    ErrorReply, HeldKey, HoldsReply, KeyInfo, LeaderHint, NodeAddress, OutcomeReply, RESTORED,
+    RenewReply, RenewResult, Reply, ServerHello,
 };
 use leasehold_protocol::request::{CommandRequest, RenewRequest, Request};
 
@@ -732,6 +732,21 @@ pub(super) fn frame(id: RequestId, reply: &Reply) -> Vec<u8> {
 pub(super) fn plain(session: SessionId, key: &[u8], wait: Wait) -> AcquireRequest {
     let (key, more, value) = (key.to_vec().into(), Vec::new(), Vec::new());
     AcquireRequest { session, key, more, value, wait, own: None, options: Options::PLAIN }
+}
+
+pub(super) fn vacant(key: &str) -> KeyInfo {
+    KeyInfo {
+        key: key.to_owned(),
+        holders: vec![],
+        holders_total: 0,
+        waiters: vec![],
+        waiters_total: 0,
+        limit: 0,
+        taken: 0,
+        delays: vec![],
+        delays_total: 0,
+        last_end: None,
+    }
 }
 
 /// A further key of an acquire of several, exclusively.

@@ -5,7 +5,7 @@ mod progress;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{ClusterId, Revision, ShardId};
-use leasehold_protocol::reply::{KeyInfo, Reply};
+use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::{
     Cursor, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom, WatchNotice,
@@ -44,19 +44,7 @@ fn events(at: &[u64], upto: u64, more: bool) -> Reply {
 }
 
 fn page(revision: u64, first: bool, keys: &[&str], more: bool) -> Reply {
-    let info = |key: &&str| KeyInfo {
-        key: (*key).to_owned(),
-        holders: vec![],
-        holders_total: 0,
-        waiters: vec![],
-        waiters_total: 0,
-        limit: 0,
-        taken: 0,
-        delays: vec![],
-        delays_total: 0,
-        last_end: None,
-    };
-    let keys = keys.iter().map(info).collect();
+    let keys = keys.iter().map(|key| vacant(key)).collect();
     Reply::WatchState(WatchState { shard: SHARD, revision: Revision(revision), first, keys, more })
 }
 

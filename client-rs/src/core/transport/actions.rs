@@ -106,7 +106,8 @@ impl<T> Transport<T> {
             _ => false,
         };
         let is_copied = |exchange: &Exchange<T>| {
-            exchange.class.is_hedged() && exchange.shard == Some(shard) && is_stuck(exchange)
+            let may_be_copied = exchange.class.is_hedged() && exchange.shard == Some(shard);
+            may_be_copied && is_stuck(exchange) && !self.is_slowed_by_link(exchange)
         };
         for id in self.exchanges.ids(is_copied) {
             self.send_soon(id, conn);

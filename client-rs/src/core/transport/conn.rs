@@ -118,6 +118,8 @@ pub(super) struct Conn {
     /// The first event of `wire`, if the driver has taken it.
     pub(super) greeting: Option<Box<ClientEvent>>,
     pub(super) last_heard: BootTime,
+    /// When bytes last arrived that completed no frame.
+    pub(super) last_fragment: Option<BootTime>,
     /// Of the last stream that has begun: when it was sent, and when it was first answered.
     pub(super) last_begun: Option<(BootTime, BootTime)>,
     /// When the last ping was sent.
@@ -149,6 +151,7 @@ impl Conn {
             wire: None,
             greeting: None,
             last_heard: now,
+            last_fragment: None,
             last_begun: None,
             pinged: None,
             in_flight: SortedMap::default(),

@@ -163,8 +163,7 @@ impl<T> Transport<T> {
     #[inline]
     pub(super) fn read_next(&mut self, conn: ConnId) -> Option<Event<T>> {
         let Some(event) = self.next_event(conn) else {
-            self.reading = None;
-            self.wants_write(conn);
+            self.end_reading(conn);
             return None;
         };
         match event {
@@ -182,6 +181,18 @@ impl<T> Transport<T> {
             }
         }
         None
+    }
+
+    fn end_reading(&mut self, conn: ConnId) {
+        self.reading = None;
+        let Some(link) = self.conns.get_mut(conn) else { return };
+        let has_completed_frame = link.last_heard == self.now;
+        if !has_completed_frame {
+            link.last_fragment = Some(self.now);
+        }
+        if link.starts_writing() {
+            self.outputs.push_back(Output::Write { conn });
+        }
     }
 
     #[inline]

@@ -190,8 +190,7 @@ impl<T> Transport<T> {
     fn only_conn_for(&self, exchange: &Exchange<T>) -> Option<ConnId> {
         let mut conns = self.conns.all();
         let only = conns.next().filter(|_| conns.next().is_none())?;
-        let is_new_read =
-            matches!(exchange.class, Class::Call | Class::Idempotent) && exchange.attempts == 0;
+        let is_new_read = exchange.class.is_read() && exchange.attempts == 0;
         let is_usable = only.is_ready
             && only.lane == Lane::Bulk
             && !only.has_backlog()
@@ -286,8 +285,7 @@ impl<T> Transport<T> {
             && exchange.deadline == BootTime::NEVER;
         let lane = exchange.class.lane();
         // A request to any node, such as a ping, has a short answer.
-        let is_read =
-            matches!(exchange.class, Class::Call | Class::Idempotent) && exchange.shard.is_some();
+        let is_read = exchange.class.is_read() && exchange.shard.is_some();
         let traffic = match request {
             Request::List(_) | Request::ListAhead(_) => Traffic::Heavy,
             _ if is_read => Traffic::Read,
@@ -324,9 +322,11 @@ impl<T> Transport<T> {
     fn answer_due(&mut self, id: ExchangeId, conn: ConnId) {
         let Exchange { class, shard, last_sent, attempt_timeout, .. } = self.exchanges[id];
         let ends = end_of_attempt(last_sent, attempt_timeout.min(self.timing.attempt));
-        if self.now < ends {
-            // The next check comes after the same time again, because the node may fail after this one.
-            let due = self.now.after(self.now.since(last_sent));
+        // The next check comes after the same time again, because the node may fail after this one.
+        let due = self.now.after(self.now.since(last_sent));
+        if self.is_slowed_by_link(&self.exchanges[id]) {
+            self.set_state(id, State::Sent(conn), due);
+        } else if self.now < ends {
             self.set_state(id, State::Sent(conn), due.min(ends));
             if let Some(shard) = shard {
                 self.signal(|detector, context| detector.late(context, shard, conn));
@@ -338,6 +338,18 @@ impl<T> Transport<T> {
         } else {
             self.attempt_timed_out(id, conn);
         }
+    }
+
+    /// Whether this is a read whose connection is still bringing a large answer. Its copy would need the same
+    /// narrow link, and would soon fill the renewals' connection too. Other requests gain from a copy.
+    pub(super) fn is_slowed_by_link(&self, exchange: &Exchange<T>) -> bool {
+        let State::Sent(conn) = exchange.state else { return false };
+        let Some(fragment_at) = self.conns.get(conn).and_then(|link| link.last_fragment) else {
+            return false;
+        };
+        // The longer the answer has taken, the longer are the link's usual pauses.
+        let pause_max = self.detector.rtt.hedge_delay().max(self.now.since(exchange.last_sent) / 2);
+        exchange.class.is_read() && self.now.since(fragment_at) <= pause_max
     }
 
     /// An attempt got no answer in time, although the node should have answered an error by now.

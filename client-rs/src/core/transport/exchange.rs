@@ -56,6 +56,11 @@ impl Class {
         !matches!(self, Self::Keepalive | Self::Stream | Self::Stray)
     }
 
+    /// Whether it only asks for something, so that its answer may be large.
+    pub(super) const fn is_read(self) -> bool {
+        matches!(self, Self::Call | Self::Idempotent)
+    }
+
     /// Whether another node may get a copy while the first has not answered.
     pub(super) const fn is_hedged(self) -> bool {
         !matches!(self, Self::Call | Self::Stream)

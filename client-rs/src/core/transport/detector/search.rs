@@ -22,6 +22,7 @@
 //! - A node that does not answer gets at most one probe per `RttEstimator::hedge_delay`. Otherwise the probes of many
 //!   clients would keep a new leader too busy to answer, and so cause more probes.
 //! - A copy is sent only to a node that has just proved that it can answer.
+//! - A read begins no search and gets no copy while its connection is bringing a large answer.
 //!
 //! Only requests that may run twice are copied: numbered commands, releases, renewals, linearizable reads, and
 //! the opening of a lease, whose second lease is closed. Stale reads, watches and operators' requests are not.
