@@ -254,9 +254,12 @@ bench-programs: bench-c
 	$(MAKE) release PROGRAMS='leaseholdd leasehold leasehold-grpc'
 	$(BUILD) --release --bin bench --features leasehold-bench/peers
 
+# The directory of the C library that is measured.
+C_LIBRARY = target/capi
+
 # $(call c-program,NAME,ARGUMENTS)
 c-program = $(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/$(1) $(2) \
-	target/capi/libleasehold_c.a -lpthread -ldl -lm
+	$(C_LIBRARY)/libleasehold_c.a -lpthread -ldl -lm
 
 bench-c:
 	$(MAKE) -C client-c build PROFILE=capi
@@ -269,10 +272,11 @@ interfaces: interface-programs ## Times every feature through every interface be
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench interfaces --json target/interfaces.json $(ARGS)
 
 interface-programs: bench-programs
-	bench/interfaces/build.sh target/interfaces
+	bench/interfaces/build.sh target/interfaces $(C_LIBRARY)
 
-figures: interface-programs ## Measures all tables of the benchmark page anew, or ONLY=TEXT; needs root, protoc and `make peers`.
+figures: bench-programs ## Measures all tables of the benchmark page anew, or ONLY=TEXT; needs root, protoc and `make peers`.
 	BENCH=target/release/bench $(MAKE) shipped
+	$(MAKE) interface-programs C_LIBRARY=target/library
 	PATH="$(abspath $(PEERS))/bin:$$PATH" LEASEHOLD_BIN_DIR=$(CURDIR)/target/nodes bench/figures.sh $(ONLY)
 
 # The command of `bench` for each comparison.
@@ -311,11 +315,12 @@ dist-check: $(DIST_TOOLS)/installed ## Runs only the steps of `make dist` that n
 	cd server/deploy/tests && $(DIST_TOOLS)/bin/python -B -m unittest test_notices.Rules
 	PATH="$(DIST_TOOLS)/bin:$$PATH" TARGET=$(or $(TARGET),aarch64) server/deploy/dist.sh --check
 
-shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
+shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd and the C library of `make dist`, optimised with profiles.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/nodes.sh
+	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/library.sh
 
-# These tests check no speed, so an earlier build's profile will do, or one from a slower client.
-test-dist: export PGO_PROFILE ?= $(wildcard target/nodes/leaseholdd.profdata)
+# These tests check no speed, so an earlier build's profiles will do, or one from a slower client.
+test-dist: export PGO_PROFILES ?= target/profiles
 test-dist: export BENCH ?= target/optimised/bench
 test-dist: optimised-bench dist previous-release ## Installs and uses the packages, or runs ONLY=PATTERN; needs root and Debian.
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))

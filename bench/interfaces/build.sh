@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Builds the programs of `bench interfaces` into DIR, on the C library of the profile `capi`. Needs a C compiler,
-# Python, Maven and a current Go, and fetches etcd's clients.
+# Builds the programs of `bench interfaces` into DIR. Needs a C compiler, Python, Maven and a current Go, and fetches
+# etcd's clients.
 #
-# Usage: build.sh DIR
+# Usage: build.sh DIR [LIBRARY]    LIBRARY is the directory of a built C library; by default target/capi
 set -euo pipefail
-mkdir -p "${1:?usage: build.sh DIR}"
+mkdir -p "${1:?usage: build.sh DIR [LIBRARY]}"
 dir=$(realpath "$1")
+library=$(realpath -e "${2:-target/capi}")/libleasehold_c
 cd "$(dirname "$0")"
 root=$(realpath ../..)
 
@@ -15,8 +16,6 @@ launcher() {
     chmod +x "$dir/$1"
 }
 
-make -C "$root/client-c" build
-library=$root/target/capi/libleasehold_c
 for style in threads events; do
     cc -O2 -Wall -Wextra -I"$root/client-c/include" -o "$dir/c-$style" $style.c "$library.a" -lpthread -ldl -lm
 done

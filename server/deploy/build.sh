@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# How everything that is shipped is compiled. dist.sh and nodes.sh source this file in the repository's root.
+# How everything that is shipped is compiled. dist.sh, nodes.sh and library.sh source this file in the repository's root.
 root=$PWD deploy=$PWD/server/deploy
 
 GLIBC=2.28

@@ -43,13 +43,14 @@ for_each_machine() {
 compile() {
     if [ "$machine" = "$host" ]; then
         "$deploy/nodes.sh"
+        "$deploy/library.sh"
     else
         hash "$tools"{gcc,objcopy} || { echo "Install them; on Debian: gcc-${machine/_/-}-linux-gnu" >&2; exit 1; }
-        # Without a profile, because the instrumented nodes could not run here.
+        # Without profiles, because instrumented code could not run here.
         build --profile shipped --workspace --bin leaseholdd
+        build --profile shipped-capi -p leasehold-c --lib
     fi
     build --profile shipped --workspace --bin leasehold --bin leasehold-grpc
-    build --profile shipped-capi -p leasehold-c --lib
 }
 
 # check_glibc FILE: fails if the file needs a glibc above the floor.
