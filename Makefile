@@ -252,7 +252,7 @@ peers: ## Installs etcd, ZooKeeper and Redis in PEERS=target/tools/peers; needs 
 # The clients of other systems change the features of the server's dependencies, so `bench` is built apart.
 bench-programs: bench-c
 	$(MAKE) release PROGRAMS='leaseholdd leasehold leasehold-grpc'
-	$(BUILD) --release --bin bench --features leasehold-bench/peers
+	$(BUILD_UNSTAMPED) --release --bin bench --features leasehold-bench/peers
 
 # The directory of the C library that is measured.
 C_LIBRARY = target/capi
