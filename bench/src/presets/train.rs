@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use leasehold_harness::cluster::PATIENCE;
+use leasehold_workload::{Crowd, Step};
 
 use super::holders;
 use super::loads::Load;
@@ -29,7 +30,11 @@ fn train(system: System, time: Duration) -> io::Result<()> {
     let long = [Load::Alone, Load::Steady].map(|load| load.case(2 * time));
     let short =
         [Load::FewConnections, Load::ManyConnections, Load::OneKey].map(|load| load.case(time));
-    for case in long.into_iter().chain(short).chain([holders::watches(1_000, 20, 5, time)]) {
+    // Code that never runs here is optimised for size.
+    let crowds = vec![(Role::Busy, Crowd::of(1).closed(2, Step::List))];
+    let lists = Case { name: "listings".to_owned(), crowds, steady: 2 * time, ..Case::default() };
+    let others = [holders::watches(1_000, 20, 5, time), lists];
+    for case in long.into_iter().chain(short).chain(others) {
         let case = Case { warm_up: Duration::ZERO, after: Duration::ZERO, ..case };
         let rate = (RATE.of)(&measure(&case, &mut stage, &[])?);
         println!("trained {}, {}: {rate:.0} a second", system.name(), case.name);
